@@ -87,7 +87,9 @@ pub use sizes::{
 pub(crate) use tree::{CheckError, OpenTrees, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub(crate) use version::AtomicVersion;
-pub use version::{ClusterVersion, NotFinalized, UnsupportedVersion};
+pub use version::{
+    ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6, NotFinalized, RESTORE_ADVICE, Since, UnsupportedVersion,
+};
 
 use crate::key::Space;
 use serde::{Deserialize, Serialize};

@@ -27,7 +27,7 @@ pub mod redis_files;
 
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
-use crate::command::ClusterVersion;
+use crate::command::{ClusterVersion, NEEDS_VERSION_6, UnsupportedVersion};
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
@@ -98,16 +98,8 @@ pub struct Format {
     pub log_file_len: u64,
     /// The highest cluster version known to be decided. A release that lacks it refuses the directory.
     pub version: ClusterVersion,
-    /// The checkpoint at which release 0.3.0 took the directory over from 0.2.0, or 0. Commands up to it cannot be
-    /// executed again.
+    /// The checkpoint at which release 0.3.0 took the directory over from 0.2.0, or 0. Only release 0.4.0 uses it.
     pub upgraded_at: Instance,
-}
-
-impl Format {
-    /// Returns whether this release can execute the WAL's commands after a checkpoint.
-    pub fn can_replay_after(&self, checkpoint: Instance) -> bool {
-        checkpoint >= self.upgraded_at
-    }
 }
 
 /// A handle to a data directory, usually holding its lock.
@@ -292,10 +284,22 @@ impl Directory {
         let ((stage, directory, shape, log_file_len, version, upgraded_at), _) =
             page::decode_version::<(_, _, _, _, u16, _)>(MAGIC, VERSION, &bytes)
                 .map_err(|what| Fault::undecodable(&path, found, VERSION, what))?;
-        let version = ClusterVersion::try_from(version).map_err(|release| {
-            Fault::Incompatible(format!("{} was written by {release}: use that release", path.display()))
+        let version = ClusterVersion::try_from(version).map_err(|release| match release {
+            UnsupportedVersion::Older(_) => self.outdated(),
+            UnsupportedVersion::Newer(_) => {
+                Fault::Incompatible(format!("{} was written by {release}: use that release", path.display()))
+            }
         })?;
         Ok(Format { stage, directory, shape, log_file_len, version, upgraded_at })
+    }
+
+    /// Returns the error for a directory whose newest checkpoint is at cluster version 6.
+    pub fn outdated(&self) -> Fault {
+        Fault::Incompatible(format!(
+            "{} {NEEDS_VERSION_6}, and is unchanged; start it with skink 0.4.0, run `skink upgrade --finalize` of that \
+             release, send this server CHECKPOINT, and stop it",
+            self.root.display()
+        ))
     }
 
     /// Returns the error for a directory whose restore did not finish.

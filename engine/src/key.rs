@@ -34,7 +34,7 @@ impl Space {
     pub const ANCHORS: Space = Space(17);
     /// The sources of Lua scripts, and their index.
     pub const SCRIPTS: Space = Space(18);
-    /// Popped elements whose delivery is not confirmed yet, from cluster version 7.
+    /// Popped elements whose delivery is not confirmed yet.
     pub const DELIVERIES: Space = Space(19);
     /// The number of spaces.
     pub(crate) const COUNT: usize = 20;

@@ -80,6 +80,11 @@ pub struct Store {
     collection_work: AtomicU64,
 }
 
+/// Returns the settings of a checkpoint's state. Nothing executes on a placeholder, so any will do for that.
+fn settings_of(manifest: &Manifest) -> Settings {
+    manifest.settings.unwrap_or(Settings::at(manifest.min_version()))
+}
+
 impl Store {
     /// Creates the store at a checkpoint, with no segment installed. New files are numbered from `next_generation`.
     pub(crate) fn new(
@@ -100,7 +105,7 @@ impl Store {
             changes: Arc::default(),
             outbox: Mutex::default(),
             expired_reads: Mutex::default(),
-            settings: AtomicSettings::new(manifest.settings),
+            settings: AtomicSettings::new(settings_of(manifest)),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             collection_work: AtomicU64::new(0),
@@ -372,7 +377,7 @@ impl Store {
         }
         let replaced = self.layout.mark_referenced();
         self.layout.clear_cuts();
-        self.set_settings(manifest.settings);
+        self.set_settings(settings_of(manifest));
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held));
         self.changes.record_all();

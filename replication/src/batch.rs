@@ -1,6 +1,6 @@
 //! Batches: commands from many clients that are sent, ordered and executed together.
 //!
-//! A payload starts with a varint: twice the [`ClusterVersion`] that its commands need, plus 1 if it is compressed with
+//! A payload starts with a varint: twice the highest [`Since`] of its commands, plus 1 if it is compressed with
 //! zstd. If so, the plain length follows as 4 bytes (little-endian). The rest is postcard's encoding of the commands as
 //! a sequence.
 
@@ -16,7 +16,7 @@ use crate::types::metrics::{Lap, Stopwatch};
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{self, ClusterVersion, Command, Reply, ScriptId};
+use skink_engine::command::{self, ClusterVersion, Command, Reply, ScriptId, Since};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
@@ -92,7 +92,7 @@ impl BatchEncoder {
         let count = ordered().count();
         assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "a logged batch must be decodable");
         let mut plain = Vec::with_capacity(PREFIX_LEN + ordered().map(Command::size).sum::<usize>());
-        let tag = 2 * u16::from(ordered().map(Command::since).fold(ClusterVersion::OLDEST, Ord::max));
+        let tag = 2 * ordered().map(Command::since).fold(Since::Always, Ord::max) as u16;
         plain = extend(plain, &tag);
         let start = plain.len();
         plain = extend(plain, &(count as u32));
@@ -119,8 +119,8 @@ fn encode_large(commands: &[&Command], max_len: usize) -> Option<(Content, Bytes
     if plain_len > MAX_PLAIN_LEN {
         return None;
     }
-    let version = commands.iter().map(|command| command.since()).max()?;
-    let mut prefix = extend(Vec::new(), &(2 * u16::from(version) + 1));
+    let since = commands.iter().map(|command| command.since()).max()?;
+    let mut prefix = extend(Vec::new(), &(2 * since as u16 + 1));
     prefix.extend_from_slice(&(plain_len as u32).to_le_bytes());
     let payload = Bytes::from(compression::compress_bounded(prefix, commands, max_len).ok()?);
     Some((content_of(&payload, Digests::Everything), payload))
@@ -149,7 +149,9 @@ impl From<PayloadError> for Fault {
 pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     let fail = |what: String| PayloadError(what);
     let (tag, body) = postcard::take_from_bytes::<u16>(payload).map_err(|error| fail(error.to_string()))?;
-    ClusterVersion::try_from(tag / 2).map_err(|release| fail(format!("it holds commands of {release}")))?;
+    if tag / 2 != Since::Always as u16 {
+        ClusterVersion::try_from(tag / 2).map_err(|release| fail(format!("it holds commands of {release}")))?;
+    }
     if tag.is_multiple_of(2) {
         return decode_plain(&payload.slice(payload.len() - body.len()..));
     }
@@ -206,7 +208,7 @@ pub enum Refusal {
     /// The replica is shutting down.
     #[error("the server is shutting down; the request was not executed")]
     ShuttingDown,
-    /// Like `Rejected`, for a script that has exceeded a limit or was killed. Needs cluster version 7.
+    /// Like `Rejected`, for a script that has exceeded a limit or was killed.
     #[error("{reason}")]
     ScriptAborted {
         /// The script's digest.
@@ -287,7 +289,7 @@ mod tests {
     use skink_engine::key::KeyHash;
     use skink_engine::testing::strategies;
 
-    /// The tag of an uncompressed payload at cluster version 6.
+    /// The tag of an uncompressed payload whose commands every cluster version has.
     const PLAIN: u16 = 12;
 
     /// Generates commands that clients can send. Nested transactions are rejected before they reach a batch.
@@ -302,7 +304,8 @@ mod tests {
 
     #[test]
     fn unknown_version_or_command_is_not_corruption() {
-        for (tag, says) in [(0, "skink 0.2.0"), (1, "skink 0.2.0"), (2000, "version 1000"), (PLAIN, "version of skink")]
+        for (tag, says) in
+            [(0, "an older version"), (1, "an older version"), (2000, "version 1000"), (PLAIN, "version of skink")]
         {
             let payload = extend(Vec::new(), &(tag, 1_u32, [u32::MAX; 4]));
             let (payload_len, payload_crc) = (payload.len() as u32, crc32fast::hash(&payload));

@@ -130,10 +130,14 @@ impl Node {
         };
         let metadata = OrderingMetadata::decode(encoded).map_err(Fault::Refused)?;
         let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
+        let is_placeholder = manifest.settings.is_none() && fast_forward.is_none();
         let log_position = fast_forward.as_ref().map(|(_, log_position)| *log_position);
         let start = StartPoint { progress: &progress, metadata, log_position };
         let ordering = Ordering::open(&cx, opened, &catalog, membership, start)?;
         let mut core = Core::new(cx, ordering, progress);
+        if is_placeholder {
+            core.execution.await_state();
+        }
         if fast_forward.is_some() {
             recovery.resume_handoff(&mut core.cx, &mut core.execution, &mut checkpoints, checkpoint);
         }

@@ -45,7 +45,9 @@ pub use shape::{Awaited, RESULT_TOO_LARGE, Shape, Sources};
 pub use table::{CommandSpec, Flags, Release, Secrets, find};
 
 use crate::resp::Arguments;
-use skink_engine::command::ClusterVersion;
+
+/// The version of Redis whose commands clients may expect.
+pub(crate) const REDIS_VERSION: &str = "7.2.0";
 
 /// Parses a request's arguments.
 ///
@@ -56,12 +58,4 @@ use skink_engine::command::ClusterVersion;
 /// The command is unknown or its arguments are invalid. The error's text is the reply.
 pub fn parse(arguments: Arguments) -> Result<Request, RequestError> {
     find(&arguments)?.parse(arguments)
-}
-
-/// Returns the version of Redis whose commands clients may expect.
-pub(crate) fn redis_version(version: ClusterVersion) -> &'static str {
-    match version {
-        ClusterVersion::V6 => "7.0.0",
-        ClusterVersion::V7 | ClusterVersion::V8 => "7.2.0",
-    }
 }

@@ -143,6 +143,14 @@ impl Cluster {
         Cluster::begin(releases, Addresses::free(), None, None, [options; 3], data)
     }
 
+    /// Like [`Cluster::start_on`], with the binary of `release`.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_release_on(release: Release, options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
+        Cluster::begin([release; 3], Addresses::free(), None, None, [options; 3], data)
+    }
+
     /// Starts a new cluster on a network that can be partitioned.
     ///
     /// # Panics

@@ -73,7 +73,7 @@ fn parse_score(score: &mut Value) {
 fn remove_seen_times(value: &mut Value) {
     let Value::Array(items) = value else { return };
     if let Some(at) = items.iter().position(|it| matches!(it, Value::BulkString(name) if name == b"seen-time")) {
-        // From cluster version 7, `active-time` follows.
+        // `active-time` follows.
         let has_active_time = items[at + 2] == Value::BulkString(b"active-time".into());
         items.drain(at..at + if has_active_time { 4 } else { 2 });
     }

@@ -208,7 +208,8 @@ impl Archive {
         change(Arc::make_mut(&mut self.timeline.lock()));
     }
 
-    /// Makes the newest checkpoint a base if no range includes it, or if the last base is too far back.
+    /// Makes the newest checkpoint a base if no range includes it, or if the last base is too far back or cannot
+    /// be restored.
     fn consider_base(&self, upkeep: &mut Upkeep, retention: Duration) -> Result<(), Fault> {
         // The checkpoint lacks its files until an on-demand restore has copied them.
         if self.store.backup_backed_count() > 0 {
@@ -219,7 +220,7 @@ impl Archive {
         let Manifest { instance, time_ms, .. } = *checkpoint.manifest();
         let is_recent = |base: &Base| {
             let is_old = time_ms.saturating_sub(base.mark.time_ms) >= millis(retention) / BASES_PER_PERIOD;
-            base.mark.instance == instance || !is_old && !self.has_long_replay(&timeline, base)
+            base.mark.instance == instance || base.is_restorable && !is_old && !self.has_long_replay(&timeline, base)
         };
         let is_included = timeline.range_at(instance).is_some();
         if is_included && timeline.bases.last().is_some_and(is_recent) || self.space.is_too_full_for_archive() {

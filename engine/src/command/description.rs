@@ -5,9 +5,7 @@ pub(super) mod demand;
 
 use super::family::delivery::Slot;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
-use super::{
-    ClusterVersion, Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery,
-};
+use super::{Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery, Since};
 use crate::key::{Key, Space};
 use bytes::Bytes;
 use demand::WorstCase;
@@ -30,7 +28,7 @@ const MANY_ELEMENTS: u64 = MAX_WORK / (16 << 10);
 #[derive(Debug, Clone, Copy)]
 pub struct Description<'a> {
     /// The first cluster version that has the command, with the options that it uses.
-    pub since: ClusterVersion,
+    pub since: Since,
     /// The keys that it can reach. Evaluation must not access any other.
     pub keys: Keys<'a>,
     /// What it may do with them.
@@ -257,7 +255,7 @@ impl<'a> Keys<'a> {
 
 impl<'a> Description<'a> {
     pub(super) const NOTHING: Description<'a> = Description {
-        since: ClusterVersion::V6,
+        since: Since::Always,
         keys: Keys::Listed(&[]),
         usage: Usage::Inspect,
         sets_expiry: false,
@@ -265,7 +263,7 @@ impl<'a> Description<'a> {
     };
 
     /// Describes a write that conflicts with all other commands.
-    pub(super) fn barrier(since: ClusterVersion) -> Description<'a> {
+    pub(super) fn barrier(since: Since) -> Description<'a> {
         Description { since, keys: Keys::All, usage: Usage::Write, ..Description::NOTHING }
     }
 
@@ -320,9 +318,9 @@ impl Command {
 
     /// Returns the first cluster version that can execute the command.
     #[inline]
-    pub fn since(&self) -> ClusterVersion {
+    pub fn since(&self) -> Since {
         let versions = self.parts().iter().map(|part| part.action.examine(|description| description.since));
-        versions.fold(ClusterVersion::OLDEST, Ord::max)
+        versions.fold(Since::Always, Ord::max)
     }
 
     /// Returns whether the command cannot change the state.

@@ -26,8 +26,8 @@ pub(super) mod pending;
 
 use super::encoding::shared;
 use super::{
-    Action, ClusterVersion, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
-    Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View,
+    Action, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Message, OpenTrees,
+    Publish, Reply, Settings, Stored, TreeId, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -271,11 +271,6 @@ pub(super) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
-    /// Returns the cluster version at which the command executes.
-    pub(super) fn version(&self) -> ClusterVersion {
-        self.settings.version
-    }
-
     /// Returns a key's version, whatever its type, unless it has expired.
     pub(super) fn lookup(&self, name: &[u8]) -> Evaluated<Option<Stored<'a>>> {
         let key = Key::new(self.database, name);
@@ -308,9 +303,7 @@ impl<'a> Evaluation<'a> {
 
     /// Raises the limit on work for the removal of a long range of elements.
     pub(super) fn allow_long_removal(&mut self) {
-        if self.version() >= ClusterVersion::V7 {
-            self.budget.allow(Allowance::LongRemoval);
-        }
+        self.budget.allow(Allowance::LongRemoval);
     }
 
     /// Returns the units of work that this command has done.

@@ -34,7 +34,7 @@ pub(super) mod options;
 mod preview;
 
 use super::evaluation::{Evaluated, Evaluation};
-use super::{Action, ClusterVersion, CommandError, Description, Reply};
+use super::{Action, CommandError, Description, Reply, Since};
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
 impl Action {
@@ -62,8 +62,8 @@ impl Action {
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
             Action::Delivery(command) => command.describe(),
-            Action::Apply(_) | Action::SetNotifications(_) => Description::barrier(ClusterVersion::V7),
-            Action::Finalize(version) => Description::barrier(*version),
+            Action::Apply(_) | Action::SetNotifications(_) => Description::barrier(Since::V7),
+            Action::Finalize(version) => Description::barrier((*version).into()),
         }
     }
 

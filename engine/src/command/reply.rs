@@ -270,9 +270,6 @@ pub enum CommandError {
     /// A consumer group cannot be created again.
     #[error("Consumer Group name already exists")]
     GroupExists,
-    /// The stream for which a consumer waits has been deleted or replaced.
-    #[error("the stream key no longer exists")]
-    StreamGone,
     /// A read or a draft does not fit in this replica's memory. An ordered write never has this error.
     #[error(transparent)]
     OutOfMemory(OutOfMemory),
@@ -296,7 +293,6 @@ impl CommandError {
             CommandError::ReplyLost => "UNCERTAIN",
             CommandError::NoGroup(_) => "NOGROUP",
             CommandError::GroupExists => "BUSYGROUP",
-            CommandError::StreamGone => "UNBLOCKED",
             _ => "ERR",
         }
     }

@@ -7,10 +7,8 @@ use super::{Action, AtomicVersion, ClusterVersion, Notifications};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// The replicated settings. The default is what files and messages of cluster version 6 imply, and decoding
-/// rejects any other settings at that version.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "(ClusterVersion, Notifications)")]
+/// The replicated settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The cluster version.
     pub version: ClusterVersion,
@@ -21,7 +19,7 @@ pub struct Settings {
 impl Settings {
     /// Returns the settings of a new cluster at this version.
     pub fn at(version: ClusterVersion) -> Settings {
-        Settings { version, ..Settings::default() }
+        Settings { version, notifications: Notifications::default() }
     }
 
     /// Returns the settings after an action.
@@ -31,18 +29,6 @@ impl Settings {
             Action::SetNotifications(notifications) => Settings { notifications, ..self },
             _ => self,
         }
-    }
-}
-
-impl TryFrom<(ClusterVersion, Notifications)> for Settings {
-    type Error = &'static str;
-
-    fn try_from((version, notifications): (ClusterVersion, Notifications)) -> Result<Settings, &'static str> {
-        let settings = Settings { version, notifications };
-        if version == ClusterVersion::V6 && settings != Settings::default() {
-            return Err("cluster version 6 has no settings");
-        }
-        Ok(settings)
     }
 }
 

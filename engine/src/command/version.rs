@@ -10,13 +10,18 @@ use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};
 use thiserror::Error;
 
+/// Why something is refused that the previous release has not finalized. It follows the name of that thing.
+pub const NEEDS_VERSION_6: &str = "needs cluster version 6, which this release does not support";
+/// What to do about a running cluster at version 6.
+pub const FINALIZE_ADVICE: &str = "with skink 0.4.0 on every replica, run `skink upgrade --finalize` of that release";
+/// What to do about a backup at version 6.
+pub const RESTORE_ADVICE: &str = "restore it with skink 0.4.0, start the result with that release, run its \
+    `skink upgrade --finalize`, and send each server CHECKPOINT";
+
 /// A cluster version that this release supports. It is encoded as its number.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "u16", try_from = "u16")]
 pub enum ClusterVersion {
-    /// The version of release 0.3.0. It is the default for files and messages that do not state a version.
-    #[default]
-    V6 = 6,
     /// The version of release 0.4.0.
     V7 = 7,
     /// The version of release 0.5.0.
@@ -25,17 +30,17 @@ pub enum ClusterVersion {
 
 impl ClusterVersion {
     /// The oldest version that this release can run at.
-    pub const OLDEST: ClusterVersion = ClusterVersion::V6;
+    pub const OLDEST: ClusterVersion = ClusterVersion::V7;
     /// The version of a new cluster, and of one whose upgrade is finalized.
     pub const NEWEST: ClusterVersion = ClusterVersion::V8;
 
-    /// Checks that a cluster at this version can execute a command that needs the version `needed`.
+    /// Checks that a cluster at this version can execute a command that exists since `needed`.
     ///
     /// # Errors
     /// The upgrade must be finalized first.
     #[inline]
-    pub fn allow(self, needed: ClusterVersion) -> Result<(), NotFinalized> {
-        if needed <= self { Ok(()) } else { Err(NotFinalized { needed, current: self }) }
+    pub fn allow(self, needed: Since) -> Result<(), NotFinalized> {
+        if needed <= self.into() { Ok(()) } else { Err(NotFinalized { needed, current: self }) }
     }
 }
 
@@ -50,8 +55,7 @@ impl TryFrom<u16> for ClusterVersion {
 
     fn try_from(number: u16) -> Result<ClusterVersion, UnsupportedVersion> {
         match number {
-            ..6 => Err(UnsupportedVersion::Older),
-            6 => Ok(ClusterVersion::V6),
+            ..7 => Err(UnsupportedVersion::Older(number)),
             7 => Ok(ClusterVersion::V7),
             8 => Ok(ClusterVersion::V8),
             _ => Err(UnsupportedVersion::Newer(number)),
@@ -65,12 +69,32 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// A cluster version that this release does not support. Its text names the release that does.
+/// The first cluster version that has a command. Payloads are marked with its number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Since {
+    /// The command is older than version 7. That version is frozen with this mark in its payloads.
+    Always = 6,
+    /// [`ClusterVersion::V7`].
+    V7 = 7,
+    /// [`ClusterVersion::V8`].
+    V8 = 8,
+}
+
+impl From<ClusterVersion> for Since {
+    fn from(version: ClusterVersion) -> Since {
+        match version {
+            ClusterVersion::V7 => Since::V7,
+            ClusterVersion::V8 => Since::V8,
+        }
+    }
+}
+
+/// A cluster version that this release does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum UnsupportedVersion {
-    /// A version before [`ClusterVersion::OLDEST`].
-    #[error("skink 0.2.0")]
-    Older,
+    /// The number of a version before [`ClusterVersion::OLDEST`].
+    #[error("an older version of skink, at cluster version {0}")]
+    Older(u16),
     /// The number of a version after [`ClusterVersion::NEWEST`].
     #[error("a newer version of skink, at cluster version {0}")]
     Newer(u16),
@@ -79,11 +103,12 @@ pub enum UnsupportedVersion {
 /// A command needs a higher cluster version than the cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(
-    "this command needs cluster version {needed}, and the cluster is at version {current}; upgrade every replica, and \
-     then run `skink upgrade --finalize`"
+    "this command needs cluster version {}, and the cluster is at version {current}; upgrade every replica, and \
+     then run `skink upgrade --finalize`",
+    *.needed as u16
 )]
 pub struct NotFinalized {
-    needed: ClusterVersion,
+    needed: Since,
     current: ClusterVersion,
 }
 

@@ -37,8 +37,9 @@ pub struct EngineOptions {
     pub max_value_len: u32,
     /// The cluster that the directory belongs to. If `None`, a new directory gets a random identity.
     pub identity: Option<Identity>,
-    /// The cluster version of the empty state: the one that the cluster was founded with.
-    pub version: ClusterVersion,
+    /// The cluster version of the empty state: the one that the cluster was founded with. If `None`, that state is
+    /// a placeholder, and the caller must execute nothing until a peer's state has replaced it.
+    pub version: Option<ClusterVersion>,
 }
 
 /// Identifies a cluster. All its replicas share these values, which are part of their common [`Shape`].
@@ -57,7 +58,7 @@ impl Default for EngineOptions {
             log_file_len: 64 << 20,
             max_value_len: DEFAULT_MAX_VALUE_LEN as u32,
             identity: None,
-            version: ClusterVersion::NEWEST,
+            version: Some(ClusterVersion::NEWEST),
         }
     }
 }
@@ -102,7 +103,7 @@ pub(super) fn create(
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
         images: BTreeSet::new(),
-        settings: Settings::at(options.version),
+        settings: options.version.map(Settings::at),
     };
     let (format, log_files, writer) =
         make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))?;
@@ -148,7 +149,7 @@ pub(crate) fn make(
         directory: (environment.random)(),
         shape: manifest.shape,
         log_file_len,
-        version: manifest.settings.version,
+        version: manifest.min_version(),
         upgraded_at: Instance::ZERO,
     };
     directory.write_format(environment, &format)?;

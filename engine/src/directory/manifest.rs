@@ -2,6 +2,9 @@
 //!
 //! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
 //! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
+//!
+//! Archives and backups may hold checkpoints at cluster version 6 until they expire. Their manifests are therefore read
+//! and copied, but have no [settings](Manifest::settings), without which no command can execute.
 
 use crate::command::{ClusterVersion, Settings};
 use crate::env::Disk;
@@ -29,8 +32,8 @@ pub(crate) const VERSION: u32 = 6;
 /// The format that is written at cluster version 7, with the same fields. Each cluster version needs its own number,
 /// because a release takes an unknown cluster version in a known format for corruption.
 const VERSION_AT_7: u32 = 5;
-/// The format that is written at cluster version 6, which it does not state.
-const VERSION_WITHOUT_CLUSTER_VERSION: u32 = 4;
+/// The format of a manifest without settings.
+const VERSION_WITHOUT_SETTINGS: u32 = 4;
 /// The oldest format that is read. It has no counts per space either, and all its keys are in space 0.
 pub(crate) const VERSION_WITHOUT_SPACES: u32 = 3;
 
@@ -94,9 +97,10 @@ pub struct Manifest {
     /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may
     /// hold other images under the same names, left by another data directory; they would index the wrong records.
     pub images: BTreeSet<SegmentId>,
-    /// The replicated settings after `instance`.
+    /// The replicated settings after `instance`. `None` if this release cannot continue from the state: it is at
+    /// cluster version 6, or is the placeholder of a replica that waits for a peer's state.
     #[serde(skip)]
-    pub settings: Settings,
+    pub settings: Option<Settings>,
 }
 
 impl Manifest {
@@ -122,11 +126,14 @@ impl Manifest {
 
     fn encode_with_tail(&self, tail: impl Serialize) -> Vec<u8> {
         let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
-        match self.settings.version {
-            ClusterVersion::V6 => page::encode_version(MAGIC, VERSION_WITHOUT_CLUSTER_VERSION, &(self, spaces, tail)),
-            ClusterVersion::V7 => page::encode_version(MAGIC, VERSION_AT_7, &(self, spaces, self.settings, tail)),
-            ClusterVersion::V8 => page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, tail)),
-        }
+        let Some(settings) = self.settings else {
+            return page::encode_version(MAGIC, VERSION_WITHOUT_SETTINGS, &(self, spaces, tail));
+        };
+        let format = match settings.version {
+            ClusterVersion::V7 => VERSION_AT_7,
+            ClusterVersion::V8 => VERSION,
+        };
+        page::encode_version(MAGIC, format, &(self, spaces, settings, tail))
     }
 
     /// Encodes the manifest file of a backup whose archive has the bases and spans named `parts`. The names follow the
@@ -176,14 +183,17 @@ impl Manifest {
             Some(format @ VERSION_WITHOUT_SPACES) => {
                 let ((manifest, tail), padding) = page::decode_version::<(Manifest, T)>(MAGIC, format, bytes)?;
                 let spaces: Vec<_> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
-                ((manifest, spaces, Settings::default(), tail), padding)
+                ((manifest, spaces, None, tail), padding)
             }
-            Some(format @ VERSION_WITHOUT_CLUSTER_VERSION) => {
+            Some(format @ VERSION_WITHOUT_SETTINGS) => {
                 let ((manifest, spaces, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
-                ((manifest, spaces, Settings::default(), tail), padding)
+                ((manifest, spaces, None, tail), padding)
             }
-            Some(format @ VERSION_AT_7) => page::decode_version(MAGIC, format, bytes)?,
-            _ => page::decode_version(MAGIC, VERSION, bytes)?,
+            format => {
+                let format = format.filter(|format| *format == VERSION_AT_7).unwrap_or(VERSION);
+                let ((manifest, spaces, settings, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
+                ((manifest, spaces, Some(settings), tail), padding)
+            }
         };
         if padding.iter().any(|&byte| byte != 0) {
             return Err("its padding is not zero".into());
@@ -196,6 +206,11 @@ impl Manifest {
         }
         manifest.segments.iter_mut().zip(spaces).for_each(|(cut, spaces)| cut.totals.spaces = spaces);
         Ok((Manifest { settings, ..manifest }, tail))
+    }
+
+    /// Returns the lowest cluster version that the `FORMAT` file of a directory with this checkpoint may have.
+    pub(crate) fn min_version(&self) -> ClusterVersion {
+        self.settings.map_or(ClusterVersion::OLDEST, |settings| settings.version)
     }
 
     /// Returns the segments that have a file, each with its cut.
@@ -222,7 +237,7 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterVersion, MAGIC, MAX_ORDERING_LEN, Manifest, Settings, Shape, VERSION, page};
+    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Settings, Shape};
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
 
@@ -237,14 +252,14 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
-            settings: Settings { version: ClusterVersion::NEWEST, notifications: "KEA".parse().unwrap() },
+            settings: Some(Settings { version: ClusterVersion::NEWEST, notifications: "KEA".parse().unwrap() }),
         }
     }
 
     #[test]
     fn list_of_parts_is_optional_and_follows_the_fields() {
-        for version in [ClusterVersion::V6, ClusterVersion::V7, ClusterVersion::V8] {
-            check_list_of_parts(Manifest { settings: Settings::at(version), ..manifest(2, Vec::new()) });
+        for version in [None, Some(ClusterVersion::V7), Some(ClusterVersion::V8)] {
+            check_list_of_parts(Manifest { settings: version.map(Settings::at), ..manifest(2, Vec::new()) });
         }
     }
 
@@ -258,17 +273,6 @@ mod tests {
             assert_eq!(body(file), [body(manifest.encode()), tail.to_vec()].concat());
             assert_eq!(Manifest::read(disk.as_ref(), folder).unwrap(), manifest);
             assert_eq!(Manifest::read_parts(disk.as_ref(), folder).unwrap(), parts);
-        }
-    }
-
-    #[test]
-    fn decode_rejects_notifications_at_version_6() {
-        let manifest = manifest(2, Vec::new());
-        let spaces: Vec<_> = manifest.segments.iter().map(|cut| &cut.totals.spaces).collect();
-        for (version, is_valid) in [(ClusterVersion::V7, true), (ClusterVersion::V6, false)] {
-            let settings = Settings { version, ..manifest.settings };
-            let file = page::encode_version(MAGIC, VERSION, &(&manifest, &spaces, settings));
-            assert_eq!(Manifest::decode(&file).is_ok(), is_valid, "version {version}");
         }
     }
 

@@ -12,7 +12,6 @@ use crate::command::{
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::error::Fault;
 use crate::store::view_of;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use thiserror::Error;
 
@@ -50,16 +49,15 @@ pub struct Draft {
     memory: MemoryBudget,
     /// The bytes of the open transaction for which memory has been claimed.
     claimed: usize,
-    is_writing: Arc<AtomicBool>,
 }
 
 impl Draft {
     /// Begins a draft whose first transaction has the guard `first`. One whose [size](Command::size) exceeds `max_size`
-    /// bytes is logged as its records, or fails at cluster version 6.
+    /// bytes is logged as its records.
     pub fn new(engine: &Arc<Engine>, first: Guard, max_size: usize) -> Draft {
         let max_value_len = engine.format().shape.max_value_len as usize;
         let context = Context { revision: first.revision, now_ms: first.now_ms, max_value_len };
-        let steps = Stepwise::new(context, engine.version());
+        let steps = Stepwise::new(context);
         Draft {
             engine: Arc::downgrade(engine),
             steps,
@@ -68,7 +66,6 @@ impl Draft {
             keys: 0,
             memory: MemoryBudget::UNLIMITED,
             claimed: 0,
-            is_writing: Arc::default(),
         }
     }
 
@@ -92,11 +89,6 @@ impl Draft {
         self.steps.only_deletes()
     }
 
-    /// Returns a flag that is set while a write is evaluated. If it has effects, the followers repeat that work.
-    pub fn write_flag(&self) -> &Arc<AtomicBool> {
-        &self.is_writing
-    }
-
     /// Returns the context in which the open transaction will execute.
     pub fn context(&self) -> Context {
         self.steps.context()
@@ -113,12 +105,10 @@ impl Draft {
         self.steps.flush()
     }
 
-    /// Makes transactions of more than `max_size` bytes log their records, if the cluster version allows that.
+    /// Makes transactions of more than `max_size` bytes log their records.
     #[cfg(any(test, feature = "testing"))]
     pub fn log_records_beyond(&mut self, max_size: usize) {
-        if self.steps.can_log_records() {
-            self.max_size = max_size;
-        }
+        self.max_size = max_size;
     }
 
     /// Evaluates the next command, which may be a transaction only if it is read-only.
@@ -132,13 +122,11 @@ impl Draft {
         let mut keys = 0;
         let footprint = command.footprint(&mut |_, _| keys += 1);
 
-        self.is_writing.store(!command.is_read_only(), Ordering::Relaxed);
         let evaluated = match footprint {
             Footprint::Keys => self.steps.evaluate(command, &view_of(&engine.store, command)),
             // Locking all segments would stop other clients' reads.
             Footprint::Everything => self.steps.evaluate(command, &engine.store().pin(revision.instance(), now_ms)),
         };
-        self.is_writing.store(false, Ordering::Relaxed);
 
         let has_joined_transaction = self.steps.command_count() > earlier_commands;
         if has_joined_transaction {
@@ -149,22 +137,13 @@ impl Draft {
         if let Reply::Failed(error @ (CommandError::OverLimit { .. } | CommandError::OutOfMemory(_))) = &reply {
             return Err(DraftError::OverLimit(error.to_string()));
         }
-        self.check_size()?;
+        if self.exceeds_a_batch() {
+            self.steps.log_records();
+        }
         self.check_memory()?;
         // The caller encodes the reply, and may convert it for a script.
         memory::claim(Purpose::Request, 2 * reply.data_len())?;
         Ok(reply)
-    }
-
-    /// Checks that the commands of the open transaction fit in a batch, or else makes it log its records.
-    fn check_size(&mut self) -> Result<(), DraftError> {
-        if let Some(excess) = self.excess_of_commands() {
-            if !self.steps.can_log_records() {
-                return Err(DraftError::OverLimit(format!("the writes {excess}, so they had no effect; split them")));
-            }
-            self.steps.log_records();
-        }
-        Ok(())
     }
 
     /// Checks that every replica has the memory to execute the open transaction, and that this one has it now.
@@ -179,7 +158,7 @@ impl Draft {
             )));
         }
         // Evaluating a command again may take a byte for each unit of its work, however little it writes.
-        if self.steps.peak_work() > self.memory.scale(MAX_WORK as usize) as u64 && self.steps.can_log_records() {
+        if self.steps.peak_work() > self.memory.scale(MAX_WORK as usize) as u64 {
             self.steps.log_records();
         }
         if used + self.size >= self.claimed + CLAIM_STEP {
@@ -189,14 +168,11 @@ impl Draft {
         Ok(())
     }
 
-    fn excess_of_commands(&self) -> Option<String> {
-        if self.keys.max(self.steps.command_count()?) > MAX_KEYS_PER_COMMAND {
-            Some(format!("have more than {MAX_KEYS_PER_COMMAND} keys or commands"))
-        } else if self.size + TRANSACTION_OVERHEAD > self.max_size {
-            Some(format!("take more than {} bytes in the log", self.max_size))
-        } else {
-            None
-        }
+    /// Returns whether the open transaction is logged as its commands, and they do not fit in a batch.
+    fn exceeds_a_batch(&self) -> bool {
+        self.steps.command_count().is_some_and(|count| {
+            self.keys.max(count) > MAX_KEYS_PER_COMMAND || self.size + TRANSACTION_OVERHEAD > self.max_size
+        })
     }
 
     /// Closes the open transaction and returns it, unless it has no writes. If it has outgrown the limits of a

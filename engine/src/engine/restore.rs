@@ -13,6 +13,7 @@
 
 use super::Engine;
 use crate::backup::{BackupFolder, lazy_restore, repository};
+use crate::command::{NEEDS_VERSION_6, RESTORE_ADVICE};
 use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{Directory, Format, OpenDirectory, Stage, names};
@@ -132,7 +133,7 @@ impl RestoreSource {
     /// The folder is not a backup, is incomplete or has another version; IO errors.
     pub fn open(environment: &Environment, folder: &Path) -> Result<RestoreSource, Fault> {
         let (files, manifest) = BackupFolder::open(environment, folder)?;
-        Ok(RestoreSource { environment: environment.clone(), files, manifest })
+        RestoreSource::new(environment, files, manifest)
     }
 
     /// Opens a checkpoint of a data directory. Like a server, it takes files that the checkpoint folder lacks from
@@ -144,6 +145,14 @@ impl RestoreSource {
         // During an on-demand restore, the file of an uncopied segment in `segments/` is incomplete.
         let fallback = lazy_restore::lazy_restore_of(environment, directory)?.unwrap_or_else(|| directory.segments());
         let (files, manifest) = BackupFolder::open_with(environment, folder, Some(fallback))?;
+        RestoreSource::new(environment, files, manifest)
+    }
+
+    fn new(environment: &Environment, files: BackupFolder, manifest: Manifest) -> Result<RestoreSource, Fault> {
+        if manifest.settings.is_none() {
+            let shown = files.folder().display();
+            return Err(Fault::Incompatible(format!("{shown} {NEEDS_VERSION_6}; {RESTORE_ADVICE}")));
+        }
         Ok(RestoreSource { environment: environment.clone(), files, manifest })
     }
 
@@ -220,7 +229,7 @@ impl RestoreSource {
         let (disk, backup, id) = (environment.disk.as_ref(), self.files.folder(), format.directory);
         // A backup on read-only storage must still be restorable.
         let unprotected = is_on_demand.then(|| repository::mark_in_use(disk, backup, id, directory.root()));
-        let format = Format { version: result.settings.version, ..format };
+        let format = Format { version: result.min_version(), ..format };
         complete(environment, directory, format).inspect_err(|_| repository::unmark_in_use(disk, backup, id))?;
         Ok(RestoreInfo {
             instance: result.instance,
@@ -270,7 +279,7 @@ impl Engine {
 
 /// Opens the copy, rewrites it and replaces its only checkpoint with the result. Returns that checkpoint's manifest.
 fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
-    let (engine, opened) = Engine::load(data.place(), data, None, None)?;
+    let (engine, opened) = Engine::load(data.place(), data, None, None, false)?;
     let engine = Arc::new(engine);
     let (time_ms, proxies) = rewrite(&engine)?;
     engine.checkpoints().images().refresh_images(UNINDEXED_TAIL)?;

@@ -53,7 +53,7 @@ pub struct Step {
 }
 
 /// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms. Only histories
-/// have commands of newer cluster versions; the other strategies generate those of the oldest.
+/// have deliveries, rows and the commands of `newer_relative`.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     // Half of the histories favor one collection type, so that its collections grow and its commands meet.
     let families = collection_commands().into_iter().chain([delivery::command(), row_command()]);
@@ -62,7 +62,7 @@ pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     prop_oneof![history_of(command(), len.clone()), Union::new(favoring.map(|it| history_of(it, len.clone())))]
 }
 
-/// Replaces a command by a similar one of cluster version 7, if there is one.
+/// Replaces a command by a similar one that no other strategy generates, if there is one.
 fn newer_relative(command: Command) -> Command {
     let action = match command.action {
         Action::SortedSet(SortedSetCommand::One { key, operation: SortedSetOperation::Rank { member, order } }) => {

@@ -15,10 +15,12 @@ use skink_engine::command::{
     Action, ClusterVersion, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put,
     PutMode, Range, RangeQuery, Reply, Settings, StringCommand, Unmet,
 };
+use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::env::{Disk, Environment, Open};
+use skink_engine::error::Fault;
 use skink_engine::key::Space;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{BodyReader, FrameKind, LogFiles, LogOptions, LogWriter, scan};
@@ -29,9 +31,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const BLOCK: usize = 4096;
+/// Written by 0.3.0. Its segments, images and WAL are also what this release writes.
 const DIRECTORY: &str = "version-4/directory";
 /// Written by 0.2.0, with the same keys in database 0 and no others.
 const DIRECTORY_WITHOUT_SPACES: &str = "version-3/directory";
+const CHECKPOINT: &str = "checkpoints/0000000000000072";
 const LOG: &str = "version-1/log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions = EngineOptions {
@@ -39,7 +43,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     log_file_len: 128 << 10,
     max_value_len: 16 << 10,
     identity: None,
-    version: ClusterVersion::V6,
+    version: Some(ClusterVersion::V7),
 };
 const LOG_OPTIONS: LogOptions = LogOptions { file_len: 8 * BLOCK as u64, spares: 0 };
 
@@ -248,21 +252,20 @@ fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
     entries(&engine)
 }
 
-/// Returns whether startup reads this file, excluding the empty initial checkpoint.
-fn is_of_directory(name: &Path) -> bool {
-    let is_read = name.starts_with("checkpoints") || name.starts_with("log") || name == Path::new("FORMAT");
-    is_read && !name.starts_with("checkpoints/0000000000000000")
-}
-
 #[test]
-fn written_directory_matches_fixture() {
+fn written_segments_images_and_wal_match_fixture() {
     let (environment, disk) = environment();
     make_directory(&environment);
-    expect_fixtures(DIRECTORY, &files_of(&disk, root(), is_of_directory));
+    let mut expected = read_fixtures(DIRECTORY);
+    // Only these depend on the cluster version.
+    expected.retain(|name, _| !name.ends_with("FORMAT") && !name.ends_with("MANIFEST"));
+    let is_compared =
+        |name: &Path| (name.starts_with(CHECKPOINT) || name.starts_with("log")) && !name.ends_with("MANIFEST");
+    assert!(files_of(&disk, root(), is_compared) == expected);
 }
 
 #[test]
-fn files_written_at_later_versions_match_fixtures_and_are_readable() {
+fn files_written_at_each_version_match_fixtures_and_are_readable() {
     check_finalized(ClusterVersion::V7, "version-5/directory");
     check_finalized(ClusterVersion::V8, "version-6/directory");
 }
@@ -298,8 +301,7 @@ fn check_finalized(version: ClusterVersion, fixture: &str) {
 fn older_manifest_version_is_refused() {
     for version in [1, 2] {
         let (environment, disk) = environment();
-        put_fixtures(&disk, DIRECTORY);
-        disk.create_folder(&root().join("segments")).unwrap();
+        put_directory(&disk, DIRECTORY);
         let path = root().join("checkpoints/0000000000000072/MANIFEST");
         let mut bytes = disk.read(&path, u64::MAX).unwrap();
         bytes[8] = version;
@@ -318,12 +320,55 @@ fn directory_fixture_is_readable() {
     check_directory(DIRECTORY_WITHOUT_SPACES, 65);
 }
 
-/// Creates a data directory from a fixture, with the `FORMAT` file that 0.3.0 writes.
+#[test]
+fn directory_whose_checkpoint_is_at_version_6_is_refused() {
+    for is_finalized in [false, true] {
+        let (environment, disk) = environment();
+        put_fixtures(&disk, DIRECTORY);
+        disk.create_folder(&root().join("segments")).unwrap();
+        if is_finalized {
+            finalize_format(&disk);
+        }
+        for version in [OPTIONS.version, None] {
+            let refusal =
+                Engine::open(environment.clone(), root(), EngineOptions { version, ..OPTIONS }).err().unwrap();
+            assert!(matches!(&refusal, Fault::Incompatible(text) if text.contains("skink 0.4.0")), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn placeholder_is_opened_only_by_a_replica_that_waits_for_a_state() {
+    let (environment, _) = environment();
+    for _ in 0..2 {
+        let (_, opened) =
+            Engine::open(environment.clone(), root(), EngineOptions { version: None, ..OPTIONS }).unwrap();
+        assert_eq!(opened.manifest.settings, None);
+    }
+    assert_eq!(Directory::at(root()).read_format(&environment).unwrap().version, ClusterVersion::OLDEST);
+    assert!(matches!(Engine::open(environment, root(), OPTIONS), Err(Fault::Incompatible(_))));
+}
+
+fn overwrite(disk: &SimDisk, path: &Path, bytes: &[u8]) {
+    disk.remove_file(path).unwrap();
+    let file = disk.open(path, Open::CreateNew).unwrap();
+    file.allocate(bytes.len() as u64).unwrap();
+    file.write_all_at(bytes, 0).unwrap();
+}
+
+fn finalize_format(disk: &SimDisk) {
+    overwrite(disk, &root().join("FORMAT"), &fs::read(fixtures("version-5/directory/FORMAT")).unwrap());
+}
+
+/// Creates a data directory from a fixture, as it is after finalization to version 7 and another checkpoint.
 fn put_directory(disk: &SimDisk, name: &str) {
     put_fixtures(disk, name);
     disk.create_folder(&root().join("segments")).unwrap();
-    let format = fs::read(fixtures(DIRECTORY).join("FORMAT")).unwrap();
-    disk.open(&root().join("FORMAT"), Open::ReadWrite).unwrap().write_all_at(&format, 0).unwrap();
+    finalize_format(disk);
+    let folder = root().join(CHECKPOINT);
+    let settings = Some(Settings::at(ClusterVersion::V7));
+    let manifest = Manifest { settings, ..Manifest::read(disk, &folder).unwrap() };
+    overwrite(disk, &Manifest::path(&folder), &manifest.encode());
 }
 
 fn check_directory(name: &str, keys: u64) {

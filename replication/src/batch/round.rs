@@ -21,7 +21,6 @@ use std::time::Duration;
 pub(crate) const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// The one call that is not opaque: alone in its submission, it overtakes all others and kills the running script.
-/// Needs cluster version 7.
 pub const KILL_CALL: &[u8] = b"";
 /// The reply to [`KILL_CALL`] if it has killed a script. If none was busy, the reply is empty.
 pub const KILLED: &[u8] = b"killed";
@@ -120,7 +119,6 @@ impl CurrentScript {
 pub(crate) struct RoundHandle {
     results: Arc<Mutex<Results>>,
     is_cancelled: Arc<AtomicBool>,
-    is_writing: Arc<AtomicBool>,
     extension: Arc<Mutex<Duration>>,
 }
 
@@ -132,10 +130,6 @@ impl RoundHandle {
 
     pub(crate) fn set_extension(&self, extension: Duration) {
         *self.extension.lock() = extension;
-    }
-
-    pub(crate) fn is_writing(&self) -> bool {
-        self.is_writing.load(Ordering::Relaxed)
     }
 
     /// Returns the number and the script of the call that is running, if one is.
@@ -188,13 +182,7 @@ pub struct Round {
 impl Round {
     pub(crate) fn new(engine: &Arc<Engine>, guard: Guard, max_len: usize, calls: Vec<Bytes>) -> (Round, RoundHandle) {
         let draft = Draft::new(engine, guard, max_len);
-        let is_writing = Arc::clone(draft.write_flag());
-        let handle = RoundHandle {
-            results: Arc::default(),
-            is_cancelled: Arc::default(),
-            is_writing,
-            extension: Arc::default(),
-        };
+        let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default(), extension: Arc::default() };
         let round = Round {
             calls: calls.into_iter(),
             draft,

@@ -35,9 +35,10 @@ pub struct Founding {
     pub max_value_len: u32,
     /// The founders in ascending order, each with its disk id.
     pub disks: Vec<(ReplicaId, u64)>,
-    /// The cluster version of the empty state, from which a replica with an empty directory may replay the log.
+    /// The cluster version of the empty state, from which a replica with an empty directory may replay the log. `None`
+    /// if it must receive a state instead: the cluster began with a restored one, or at cluster version 6.
     #[serde(skip)]
-    pub version: ClusterVersion,
+    pub version: Option<ClusterVersion>,
 }
 
 impl Founding {
@@ -144,15 +145,15 @@ impl Found {
     }
 }
 
-/// Implements the encoding of a type that may hold a [`Founding`]. It has a format number for each cluster version,
-/// so that an older release reports a newer format. All but the first append the founding's cluster version.
+/// Implements the encoding of a type that may hold a [`Founding`]. It has a format number for a value without a
+/// cluster version, and one for each version, so that an older release reports a newer format.
 macro_rules! coded {
-    ($($name:ident: $what:literal, $v6:literal, $v7:literal, $v8:literal),*) => {
+    ($($name:ident: $what:literal, $plain:literal, $v7:literal, $v8:literal),*) => {
         $(impl $name {
             /// Encodes the value as a format version byte followed by postcard.
             pub fn encode(&self) -> Vec<u8> {
-                match self.founding.as_ref().map(|founding| founding.version) {
-                    None | Some(ClusterVersion::V6) => extend(vec![$v6], self),
+                match self.founding.as_ref().and_then(|founding| founding.version) {
+                    None => extend(vec![$plain], self),
                     Some(version @ ClusterVersion::V7) => extend(vec![$v7], &(self, version)),
                     Some(version @ ClusterVersion::V8) => extend(vec![$v8], &(self, version)),
                 }
@@ -164,8 +165,8 @@ macro_rules! coded {
             /// The bytes are malformed or have an unsupported version.
             pub fn decode(bytes: &[u8]) -> Result<$name, String> {
                 let (mut value, version): ($name, _) = match bytes.split_first() {
-                    Some(($v6, body)) => (decode_body($what, body)?, ClusterVersion::V6),
-                    Some(($v7 | $v8, body)) => decode_body($what, body)?,
+                    Some(($plain, body)) => (decode_body($what, body)?, None),
+                    Some(($v7 | $v8, body)) => decode_body($what, body).map(|(value, version)| (value, Some(version)))?,
                     Some((format, _)) => {
                         return Err(format!("{} has version {format}, this program reads version {}", $what, $v8));
                     }
@@ -221,7 +222,7 @@ pub struct Bootstrap {
     restored: Option<Restored>,
     /// The disk ids of peers that are not part of a cluster either.
     empty: BTreeMap<ReplicaId, u64>,
-    /// The cluster version to found the cluster with.
+    /// The cluster version to found the cluster with, unless it starts from a restored state.
     version: ClusterVersion,
 }
 
@@ -233,9 +234,9 @@ impl Bootstrap {
     }
 
     /// Makes the bootstrap start from a restored state. Every replica gets its cluster version with that state, so the
-    /// founding record has the version that all releases can read.
+    /// founding record has none.
     pub fn with(self, restored: Restored) -> Bootstrap {
-        Bootstrap { wish: restored.wish, restored: Some(restored), version: ClusterVersion::OLDEST, ..self }
+        Bootstrap { wish: restored.wish, restored: Some(restored), ..self }
     }
 
     /// Records the newest version that a member supports. The cluster starts at no later one.
@@ -326,7 +327,8 @@ impl Bootstrap {
         };
         let Wish { cluster, seed, segments, max_value_len } = self.wish;
         let disks = self.members.iter().map(|member| (*member, disk(member))).collect();
-        let founding = Founding { cluster, seed, segments, max_value_len, disks, version: self.version };
+        let version = self.restored.is_none().then_some(self.version);
+        let founding = Founding { cluster, seed, segments, max_value_len, disks, version };
         let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
         let configuration = Configuration::new(1, self.members.clone(), start)?;
         Some(Found { founding, configuration, log_file_len: None, last_incarnation: FOUNDERS_INCARNATION })
@@ -360,6 +362,7 @@ mod tests {
         assert_eq!(second.heard(replica(1), &first.announcement()), Ok(None));
         let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
         assert_eq!((found.configuration.start(), found.founding.seed), (Instance::new(9).unwrap(), 8));
+        assert_eq!(found.founding.version, None);
         let configuration = Some(found.configuration.clone());
         let announcement = Announcement { configuration, ..formed(&found.founding, &first) };
         assert_eq!(second.heard(replica(1), &announcement), Ok(Some(found)));
@@ -398,7 +401,7 @@ mod tests {
 
     #[test]
     fn cluster_is_founded_at_newest_version_that_all_members_support() {
-        for (version, format) in [(ClusterVersion::V6, 6), (ClusterVersion::V7, 7), (ClusterVersion::V8, 8)] {
+        for (version, format) in [(ClusterVersion::V7, 7), (ClusterVersion::V8, 8)] {
             let mut first = formation(1, 11, &[1, 2]);
             let mut second = formation(2, 22, &[1, 2]);
             first.limit_version(version);
@@ -407,7 +410,7 @@ mod tests {
             let bytes = formed(&found.founding, &first).encode();
             assert_eq!(bytes[0], format);
             let learned = second.heard(replica(1), &Announcement::decode(&bytes).unwrap()).unwrap().unwrap();
-            assert_eq!(learned.founding.version, version);
+            assert_eq!(learned.founding.version, Some(version));
         }
     }
 
@@ -489,7 +492,7 @@ mod tests {
             segments: 4,
             max_value_len: 300,
             disks: vec![(replica(2), 300)],
-            version: ClusterVersion::V6,
+            version: None,
         };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
         let joined = joined.with_addresses(vec![(replica(3), "c:1".into())]).unwrap();
@@ -523,7 +526,7 @@ mod tests {
             segments: 4,
             max_value_len: 300,
             disks: vec![(replica(2), 9)],
-            version,
+            version: Some(version),
         });
         let announcement = Announcement { founding: founding.clone(), ..formation(2, 9, &[1, 2]).announcement() };
         let bytes = [announcement_format, 2, 1, 2, 9, 1, 6, 8, 4, 172, 2, 1, 2, 9, 0, 0, 0, 0, 0, version as u8];

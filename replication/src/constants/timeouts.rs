@@ -170,11 +170,7 @@ pub(crate) const REPROPOSE_TICKS: u64 = 30;
 pub(crate) const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest script timeout that can be configured.
 pub const MAX_SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
-/// The default and the longest script timeout at cluster version 6, where a script does not pause the request clock.
-pub(crate) const V6_DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(1);
-pub(crate) const V6_MAX_SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A script then runs for at most `1 / SCRIPT_PART` of the request timeout, or the writes behind it would become
-/// uncertain. At any version, writes hold back the waiting scripts for no longer.
+/// Writes hold back the waiting scripts for at most `1 / SCRIPT_PART` of the request timeout.
 pub(crate) const SCRIPT_PART: u32 = 2;
 /// The longest time that writes have to themselves after a long script.
 pub(crate) const MAX_YIELD: Duration = Duration::from_secs(1);
@@ -214,7 +210,6 @@ const _: () = {
     assert!(TAKEOVER_TICKS + MAX_FAILOVER_TICKS + REPROPOSE_TICKS < request, "a write survives a change of leader");
     assert!(ticks(SESSION_IDLE_TIMEOUT) + REPROPOSE_TICKS < request, "a write outlasts a dead session");
     assert!(request / (DRAIN_PART as u64) + request / (SCRIPT_PART as u64) < request, "a write outlasts a round");
-    assert!(ticks(V6_DEFAULT_SCRIPT_TIMEOUT) <= request / SCRIPT_PART as u64, "the default applies in full");
     assert!(ticks(DEFAULT_SCRIPT_TIMEOUT) <= ticks(MAX_SCRIPT_TIMEOUT));
     assert!(ticks(SCRIPT_BUSY_TIME) < ticks(SHORT_SCRIPT_TIMEOUT), "a retried script can be killed");
     assert!(STATUS_TICKS + ticks(BUSY_THRESHOLD) + BUSY_LEASE_TICKS < ticks(CONTACT_TIMEOUT), "it stays in contact");
@@ -254,11 +249,11 @@ const _: () = {
 pub(crate) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed at shutdown for pending requests that lack a quorum or disk space. It covers an election.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same while they can commit, on the request clock. It covers a script that does not pause that clock.
+/// The same while they can commit, on the request clock.
 pub(crate) const STOP_TIMEOUT_WITH_QUORUM: Duration = Duration::from_secs(7);
 
 const _: () = {
     assert!(MAX_FAILOVER_TICKS < ticks(LEADERSHIP_TRANSFER_TIMEOUT));
     assert!(MAX_FAILOVER_TICKS + REPROPOSE_TICKS < ticks(STOP_TIMEOUT));
-    assert!(ticks(V6_MAX_SCRIPT_TIMEOUT) + ticks(STOP_TIMEOUT) <= ticks(STOP_TIMEOUT_WITH_QUORUM));
+    assert!(ticks(STOP_TIMEOUT) < ticks(STOP_TIMEOUT_WITH_QUORUM));
 };

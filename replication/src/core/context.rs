@@ -79,16 +79,6 @@ impl Context {
         self.clock().elapsed()
     }
 
-    /// Returns whether the cluster version lets requests wait for a busy member, and so allows long scripts.
-    pub(crate) fn allows_long_scripts(&self) -> bool {
-        self.engine.decided_version() >= ClusterVersion::V7
-    }
-
-    /// Returns how long a script may run at the current cluster version.
-    pub(crate) fn script_timeout(&self) -> Duration {
-        if self.allows_long_scripts() { self.options.script_timeout } else { self.options.v6_script_timeout }
-    }
-
     /// Returns whether some segments are still only in the backup being restored. Until then no state is sent or
     /// received.
     pub(crate) fn needs_backup(&self) -> bool {

@@ -36,8 +36,6 @@ pub struct NodeOptions {
     pub request_timeout: Duration,
     /// How long a script may run.
     pub script_timeout: Duration,
-    /// The same at cluster version 6, where the time counts towards the request timeout of other writes.
-    pub v6_script_timeout: Duration,
     /// The recovery mode.
     pub recovery: RecoveryMode,
     /// Maximum number of batches executed before messages are handled again.

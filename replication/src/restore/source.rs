@@ -9,6 +9,7 @@
 use super::target::{Target, format_range};
 use crate::log_reader::accepted_log::{AcceptedEntry, AcceptedLog, Break, membership};
 use skink_engine::backup::archive::{self, Base, Extent, Span, Timeline};
+use skink_engine::command::{NEEDS_VERSION_6, RESTORE_ADVICE};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Format};
 use skink_engine::engine::RestoreSource;
@@ -39,7 +40,7 @@ pub struct History {
     pub(super) format: Option<Format>,
     bases: Vec<Base>,
     pieces: Vec<Piece>,
-    /// The history that only another release can replay.
+    /// The spans that only another release can replay.
     incompatible: Vec<Extent>,
     /// The highest instance that the source mentions, decided or not.
     pub(super) highest: Instance,
@@ -128,10 +129,7 @@ impl History {
             entries.retain(|entry| entry.instance <= certain);
             if let Some((first, last)) = entries.first().zip(entries.last()) {
                 let extent = Extent { from: base.mark, to: last.mark(), first_ms: first.time_ms };
-                match format.can_replay_after(base.mark.instance) {
-                    true => self.pieces.push(Piece::Wal { extent, files, entries }),
-                    false => self.incompatible.push(extent),
-                }
+                self.pieces.push(Piece::Wal { extent, files, entries });
                 self.pieces.sort_by_key(|piece| piece.as_ref().from.instance);
             }
             (self.highest, next) = (self.highest.max(highest), Some(base.mark.instance));
@@ -141,7 +139,7 @@ impl History {
 
     /// Returns the restorable ranges, oldest first.
     pub fn ranges(&self) -> Vec<Extent> {
-        archive::ranges(&self.bases, &self.pieces)
+        archive::ranges(self.bases.iter().filter(|base| base.is_restorable), &self.pieces)
     }
 
     /// Leaves out the bases and spans in which `damage` was found. Backups share files, so other copies of such a span
@@ -181,6 +179,16 @@ impl History {
                  them, and then upgrade the result"
                     .into(),
             );
+        }
+        let all = archive::ranges(&self.bases, &self.pieces);
+        if let Some(range) = all.iter().find(|range| target.is_in(range) || ranges.is_empty())
+            && let Some(base) = self.bases.iter().find(|base| base.mark == range.from)
+        {
+            // Release 0.4.0 cannot read a newer directory or backup, but it can read the archive inside.
+            let archive = base.folder.parent().filter(|folder| folder.ends_with("archive"));
+            let fallback = archive.map(|folder| format!(". If it refuses this source, name {}", folder.display()));
+            let fallback = fallback.unwrap_or_default();
+            return Fault::Incompatible(format!("that point {NEEDS_VERSION_6}; {RESTORE_ADVICE}{fallback}"));
         }
         let passed = ranges.iter().filter(|range| target.includes_all(range.to)).count();
         let place = match passed {

@@ -4,7 +4,7 @@ use crate::cluster::bootstrap::Founding;
 use crate::transport::Agreement;
 use skink_engine::key::HASH_VERSION;
 
-/// Release 0.3.0 includes its cluster version in the fingerprint, so the same number must stay in its place.
+/// A constant of the fingerprint, which every release must share with the one before.
 const COMMANDS_VERSION: u16 = 6;
 
 /// Returns the fingerprint that both ends of a session must share. It covers everything that could make states diverge,
@@ -45,7 +45,7 @@ mod tests {
             segments: 300,
             max_value_len: 1 << 20,
             disks,
-            version: ClusterVersion::NEWEST,
+            version: Some(ClusterVersion::NEWEST),
         };
         let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 6, 128, 128, 128, 1];
         let text = format!(

@@ -75,8 +75,7 @@ pub(super) fn node_options(options: &ReplicaOptions, log_file_len: u64) -> NodeO
             .cluster
             .as_ref()
             .map_or(STANDALONE_DISK_FULL_TIMEOUT, |cluster| cluster.request_timeout),
-        script_timeout: options.effective_script_timeout(ClusterVersion::NEWEST),
-        v6_script_timeout: options.effective_script_timeout(ClusterVersion::V6),
+        script_timeout: options.effective_script_timeout(),
         recovery: options.recovery,
         slice_batches: DEFAULT_SLICE_BATCHES,
         out_of_order_lag: DEFAULT_OUT_OF_ORDER_LAG,

@@ -5,12 +5,14 @@ use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
 use crate::cluster::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
 use crate::constants::sizes::MAX_CLUSTERED_VALUE_LEN;
+use crate::log_reader::accepted_log::newest_usable_checkpoint;
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
 use crate::types::wire::WireVersions;
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6};
 use skink_engine::directory::label;
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::env::Environment;
@@ -41,6 +43,28 @@ pub(super) struct ClusterIdentity {
     /// The announcement sent to peers during discovery.
     pub(super) announcement: Announcement,
     pub(super) label: Label,
+}
+
+/// Refuses a directory that needs another release. It writes nothing, so that release can still open the directory.
+/// Any other problem is left for startup to report.
+///
+/// # Errors
+/// The directory is of a newer release, or its WAL must be replayed from a state at cluster version 6.
+pub(super) fn check_release(environment: &Environment, root: &Path) -> Result<(), Fault> {
+    let directory = Directory::at(root);
+    let format = match directory.read_format(environment) {
+        Err(fault @ Fault::Incompatible(_)) => return Err(fault),
+        Ok(format) if format.version == ClusterVersion::OLDEST && format.stage == Stage::Complete => format,
+        _ => return Ok(()),
+    };
+    let newest = newest_usable_checkpoint(environment, &directory, &format)
+        .and_then(|(folder, _)| Manifest::read(environment.disk.as_ref(), &folder));
+    match newest {
+        // A replica that has joined later, and has no state yet, receives one from its peers.
+        Ok(manifest) if manifest.instance == Instance::ZERO && has_joined_later(environment, root) => Ok(()),
+        Ok(Manifest { settings: None, .. }) => Err(directory.outdated()),
+        _ => Ok(()),
+    }
 }
 
 /// Sets up a standalone replica, with a transport that has no peers.
@@ -110,6 +134,15 @@ pub(super) fn join(
             MAX_CLUSTERED_VALUE_LEN >> 20
         )));
     }
+    // Release 0.4.0 may have written this label, without proof that the cluster is finalized.
+    if label.founding.as_ref().is_some_and(|founding| founding.version.is_none())
+        && !Directory::at(root).has_format(environment)?
+    {
+        return Err(Fault::Refused(format!(
+            "{} was interrupted while it joined its cluster: remove the folder, which holds no data, and start again",
+            root.display()
+        )));
+    }
     let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;
     if label.founding.is_none() {
         let wish = restored.map_or_else(|| wish(environment, options), |restored| restored.wish);
@@ -161,7 +194,8 @@ pub(super) fn join(
         reached: Vec::new(),
     };
     transport.set_discovery(announcement.encode());
-    transport.set_versions(WireVersions::at(made.map_or(founding.version, |format| format.version)));
+    let first_version = founding.version.unwrap_or(ClusterVersion::OLDEST);
+    transport.set_versions(WireVersions::at(made.map_or(first_version, |format| format.version)));
     let membership =
         Membership { own: label.own, incarnation: label.incarnation, is_founder: label.is_founder(), configuration };
     let identity = Identity { cluster: founding.cluster, seed: founding.seed };
@@ -169,7 +203,8 @@ pub(super) fn join(
         segments: founding.segments,
         max_value_len: founding.max_value_len,
         identity: Some(identity),
-        version: founding.version,
+        // A founder never waits for a state: its peers may have none either.
+        version: if label.is_founder() { Some(first_version) } else { founding.version },
         log_file_len,
     };
     let cluster_identity = Some(ClusterIdentity { founding, announcement, label });
@@ -196,8 +231,16 @@ fn members(cluster: &ClusterOptions) -> Vec<ReplicaId> {
 
 /// Returns whether a data directory already belongs to a cluster. If not, startup waits for the peers.
 pub(super) fn is_of_a_cluster(environment: &Environment, root: &Path) -> bool {
-    let label = label::read(environment, root).ok().flatten();
-    label.and_then(|label| Label::decode(&label).ok()).is_some_and(|label| label.founding.is_some())
+    intact_label(environment, root).is_some_and(|label| label.founding.is_some())
+}
+
+/// Returns whether a data directory belongs to a cluster that was founded without it.
+fn has_joined_later(environment: &Environment, root: &Path) -> bool {
+    intact_label(environment, root).is_some_and(|label| label.founding.is_some() && !label.is_founder())
+}
+
+fn intact_label(environment: &Environment, root: &Path) -> Option<Label> {
+    Label::decode(&label::read(environment, root).ok()??).ok()
 }
 
 /// Reads a directory's label. If that fails because the whole directory is unusable, returns that fault instead.
@@ -310,7 +353,7 @@ fn form(
         transport.poll(ASK_STEP, &mut events).map_err(transport_fault)?;
         for event in events.drain(..) {
             match event {
-                TransportEvent::Discovered { peer, blob, is_outgoing, version } => {
+                TransportEvent::Discovered { peer, blob, is_outgoing, version, offered } => {
                     if cluster.peers.contains_key(&peer)
                         && let Ok(supported) = ClusterVersion::try_from(u16::from(version.get()))
                     {
@@ -321,8 +364,10 @@ fn form(
                         transport.set_discovery(announcement.encode());
                     }
                     answered.insert(peer);
-                    let heard =
-                        Announcement::decode(&blob).and_then(|announcement| formation.heard(peer, &announcement));
+                    let heard = Announcement::decode(&blob).and_then(|theirs| {
+                        check_finalized(peer, &theirs, offered)?;
+                        formation.heard(peer, &theirs)
+                    });
                     match heard {
                         Ok(None) => drop(warnings.remove(&peer)),
                         Ok(Some(found)) => return Ok(found),
@@ -338,6 +383,14 @@ fn form(
             }
         }
     }
+}
+
+/// Refuses to join through a peer whose cluster may still be at version 6.
+fn check_finalized(peer: ReplicaId, announcement: &Announcement, offered: WireVersions) -> Result<(), String> {
+    if announcement.founding.as_ref().is_some_and(|founding| founding.version.is_none()) && offered.has_older() {
+        return Err(format!("replica {peer} {NEEDS_VERSION_6}; {FINALIZE_ADVICE}"));
+    }
+    Ok(())
 }
 
 /// Explains why bootstrap is still waiting, given the peers that answered since the last report and the problems with

@@ -1,15 +1,12 @@
 //! Replica and cluster settings.
 
-use crate::constants::timeouts::{
-    DEFAULT_SCRIPT_TIMEOUT, SCRIPT_PART, V6_DEFAULT_SCRIPT_TIMEOUT, V6_MAX_SCRIPT_TIMEOUT,
-};
+use crate::constants::timeouts::DEFAULT_SCRIPT_TIMEOUT;
 use crate::core::options::DEFAULT_CHECKPOINT_LOG_BYTES;
 use crate::parallelizer::Kind;
 use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
 use crate::transport::TlsSource;
 use crate::types::address::Advertised;
-use skink_engine::command::ClusterVersion;
 use skink_engine::engine::EngineOptions;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,14 +44,9 @@ pub struct ReplicaOptions {
 }
 
 impl ReplicaOptions {
-    /// Returns the time limit of a script at a cluster version. At version 6 it is short, or the writes that wait for a
-    /// script would become uncertain.
-    pub fn effective_script_timeout(&self, version: ClusterVersion) -> Duration {
-        if version >= ClusterVersion::V7 {
-            return self.script_timeout.unwrap_or(DEFAULT_SCRIPT_TIMEOUT);
-        }
-        let share = self.cluster.as_ref().map_or(Duration::MAX, |cluster| cluster.request_timeout / SCRIPT_PART);
-        self.script_timeout.unwrap_or(V6_DEFAULT_SCRIPT_TIMEOUT).min(V6_MAX_SCRIPT_TIMEOUT).min(share)
+    /// Returns the time limit of a script.
+    pub fn effective_script_timeout(&self) -> Duration {
+        self.script_timeout.unwrap_or(DEFAULT_SCRIPT_TIMEOUT)
     }
 }
 

@@ -24,7 +24,6 @@ use crate::transport::{Channel, Transport, TransportError, TransportEvent};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use skink_engine::command::ClusterVersion;
 use skink_engine::error::Fault;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -204,11 +203,9 @@ impl State {
     fn report_busy(&mut self, shared: &Shared) {
         shared.beat(true);
         shared.cluster_status.lock().renew();
-        if shared.engine.decided_version() >= ClusterVersion::V7 {
-            for (id, peer) in &self.peers {
-                let (head, body) = PeerMessage::Busy.encode(peer.version);
-                let _ = self.transport.send(*id, peer.session, Channel::Control, &head, &body);
-            }
+        for (id, peer) in &self.peers {
+            let (head, body) = PeerMessage::Busy.encode(peer.version);
+            let _ = self.transport.send(*id, peer.session, Channel::Control, &head, &body);
         }
     }
 }

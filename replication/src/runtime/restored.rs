@@ -5,7 +5,6 @@ use super::joining::is_of_a_cluster;
 use crate::cluster::bootstrap::{Restored, Wish};
 use crate::log_reader::inspect::{DependencyLogReport, newest_checkpoint};
 use crate::types::encoding::extend;
-use skink_engine::command::ClusterVersion;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -45,10 +44,8 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     let shape = manifest.shape;
     // The ordered time, the deduplication window and the settings decide what later commands do, so replicas
     // must start with the same ones.
-    let mut state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
-    if manifest.settings.version > ClusterVersion::V6 {
-        state = extend(state, &manifest.settings);
-    }
+    let settings = manifest.settings.ok_or_else(|| directory.outdated())?;
+    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies, settings));
     Ok(Restored {
         instance: manifest.instance,
         digest: KeyHash::of(Key::new(Space::DEFAULT, &state), shape.seed).get(),

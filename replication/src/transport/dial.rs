@@ -1,10 +1,8 @@
 //! An outgoing connection up to the end of its handshake, and the backoff between attempts.
 
-use super::handshake::Terms;
 use super::host::Host;
-use super::negotiation::{Failure, read_answer};
+use super::negotiation::{Failure, Welcome, read_answer};
 use super::stream::{Stream, StreamError};
-use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use thiserror::Error;
@@ -27,7 +25,7 @@ pub(super) enum DialError {
 #[derive(Debug)]
 pub(super) struct Dial {
     stream: Stream,
-    welcome: Option<(Terms, WireVersion)>,
+    welcome: Option<Welcome>,
     deadline: Instant,
 }
 
@@ -45,12 +43,8 @@ impl Dial {
         &mut self.stream
     }
 
-    /// Advances the handshake. Once it is complete, returns the peer's terms and the negotiated version.
-    pub(super) fn progress(
-        &mut self,
-        host: &mut Host,
-        now: Instant,
-    ) -> Result<Option<(Terms, WireVersion)>, DialError> {
+    /// Advances the handshake. Once it is complete, returns the peer's welcome.
+    pub(super) fn progress(&mut self, host: &mut Host, now: Instant) -> Result<Option<Welcome>, DialError> {
         if self.welcome.is_none()
             && let Some(message) = self.receive(host)?
         {

@@ -7,10 +7,11 @@ use super::dial::{Dial, DialError};
 use super::event::TransportEvent;
 use super::handshake::Purpose;
 use super::host::Host;
+use super::negotiation::Welcome;
 use super::resolve::RoundRobin;
 use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::types::wire::WireVersion;
+use crate::types::wire::{WireVersion, WireVersions};
 use std::time::Instant;
 
 /// Maximum length of an announcement, in bytes.
@@ -21,6 +22,7 @@ pub const MAX_BLOB_LEN: usize = 64 << 10;
 pub(super) struct Exchange {
     peer: ReplicaId,
     version: WireVersion,
+    offered: WireVersions,
     stream: Stream,
     deadline: Instant,
     is_told: bool,
@@ -31,6 +33,7 @@ impl Exchange {
     pub(super) fn new(
         peer: ReplicaId,
         version: WireVersion,
+        offered: WireVersions,
         mut stream: Stream,
         host: &Host,
         now: Instant,
@@ -38,7 +41,7 @@ impl Exchange {
         stream.set_max_body_len(MAX_BLOB_LEN);
         stream.push(&[&host.blob]);
         let deadline = now + host.options.handshake_deadline;
-        Exchange { peer, version, stream, deadline, is_told: false, is_outgoing: false }
+        Exchange { peer, version, offered, stream, deadline, is_told: false, is_outgoing: false }
     }
 
     pub(super) fn peer(&self) -> ReplicaId {
@@ -60,8 +63,8 @@ impl Exchange {
             && let Some(blob) = self.stream.receive_one(&mut host.scratch)?
         {
             self.is_told = true;
-            let Exchange { peer, is_outgoing, version, .. } = *self;
-            host.events.push(TransportEvent::Discovered { peer, blob, is_outgoing, version });
+            let Exchange { peer, is_outgoing, version, offered, .. } = *self;
+            host.events.push(TransportEvent::Discovered { peer, blob, is_outgoing, version, offered });
         }
         let is_over = self.is_told && self.stream.backlog() == 0;
         if !is_over && now >= self.deadline { Err(DialError::Late) } else { Ok(is_over) }
@@ -95,13 +98,14 @@ impl Discovery {
             *self = Discovery::Dialing(dial.map_err(|error| error.to_string())?);
         }
         if let Discovery::Dialing(dial) = self {
-            let Some((_, version)) = dial.progress(host, now).map_err(|error| error.to_string())? else {
+            let Some(Welcome { version, offered, .. }) = dial.progress(host, now).map_err(|error| error.to_string())?
+            else {
                 return Ok(false);
             };
             let Discovery::Dialing(dial) = std::mem::replace(self, Discovery::Wanted) else { return Ok(true) };
             *self = Discovery::Telling(Exchange {
                 is_outgoing: true,
-                ..Exchange::new(peer, version, dial.into_stream(), host, now)
+                ..Exchange::new(peer, version, offered, dial.into_stream(), host, now)
             });
         }
         match self {

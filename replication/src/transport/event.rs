@@ -1,7 +1,7 @@
 //! Transport events, channels and send results.
 
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::types::wire::WireVersion;
+use crate::types::wire::{WireVersion, WireVersions};
 use bytes::Bytes;
 
 /// One of a session's connections. Messages on a channel arrive in order.
@@ -62,6 +62,8 @@ pub enum TransportEvent {
         is_outgoing: bool,
         /// The newest wire version that both ends support.
         version: WireVersion,
+        /// The wire versions that the peer has offered.
+        offered: WireVersions,
     },
     /// A warning for the operator. Each peer and text is reported once, until a session has been stable or ten minutes
     /// have passed.

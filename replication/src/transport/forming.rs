@@ -28,7 +28,7 @@ impl Forming {
     }
 
     /// Returns whether a connection belongs to this session, and its channel has none yet.
-    pub(super) fn awaits(&self, Applicant { hello, version }: &Applicant, channel: Channel) -> bool {
+    pub(super) fn awaits(&self, Applicant { hello, version, .. }: &Applicant, channel: Channel) -> bool {
         (hello.session, hello.incarnation, *version) == (self.proposed, self.incarnation, self.version)
             && self.streams[channel as usize].is_none()
     }

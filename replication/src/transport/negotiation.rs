@@ -56,6 +56,18 @@ pub(super) struct Applicant {
     pub(super) hello: Hello,
     /// The negotiated version.
     pub(super) version: WireVersion,
+    /// The versions that it has offered.
+    pub(super) offered: WireVersions,
+}
+
+/// A replica that has admitted this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Welcome {
+    pub(super) terms: Terms,
+    /// The negotiated version.
+    pub(super) version: WireVersion,
+    /// The versions that it has offered.
+    pub(super) offered: WireVersions,
 }
 
 /// Returns the newest version that both ends support.
@@ -67,14 +79,14 @@ fn agree(own: WireVersions, other: WireVersions) -> Result<WireVersion, Failure>
 pub(super) fn read_hello(message: &[u8], own: WireVersions) -> Result<Applicant, Failure> {
     let (versions, hello) = Hello::decode(message).ok_or(Failure::Garbage)?;
     let version = agree(own, versions)?;
-    Ok(Applicant { hello: hello.ok_or(Failure::Garbage)?, version })
+    Ok(Applicant { hello: hello.ok_or(Failure::Garbage)?, version, offered: versions })
 }
 
 /// Handles the acceptor's message at a dialer that supports the versions `own`.
-pub(super) fn read_answer(message: &[u8], own: WireVersions) -> Result<(Terms, WireVersion), Failure> {
+pub(super) fn read_answer(message: &[u8], own: WireVersions) -> Result<Welcome, Failure> {
     match Answer::decode(message).ok_or(Failure::Garbage)? {
         Answer::Refusal(text) => Err(Failure::Refused(text)),
-        Answer::Welcome(versions, terms) => Ok((terms, agree(own, versions)?)),
+        Answer::Welcome(offered, terms) => Ok(Welcome { terms, version: agree(own, offered)?, offered }),
     }
 }
 
@@ -90,7 +102,7 @@ pub(super) mod tests {
         let [from, to] = [from, to].map(|number| ReplicaId::new(number).unwrap());
         let session = SessionNumber::new(70);
         let hello = Hello { purpose: Purpose::Control, from, to, incarnation: 9, session, agreement };
-        Applicant { hello, version: WireVersion::NEWEST }
+        Applicant { hello, version: WireVersion::NEWEST, offered: WireVersions::OWN }
     }
 
     fn hello(versions: WireVersions) -> Vec<u8> {
@@ -116,7 +128,7 @@ pub(super) mod tests {
     fn both_ends_choose_newest_common_version() {
         let spoken = |dialing, accepting| -> Result<_, Failure> {
             let at_acceptor = read_hello(&hello(dialing), accepting)?.version;
-            Ok((read_answer(&welcome(accepting), dialing)?.1, at_acceptor))
+            Ok((read_answer(&welcome(accepting), dialing)?.version, at_acceptor))
         };
         let [one, two, both] = [(1, 1), (2, 2), (1, 2)].map(|(oldest, newest)| WireVersions::new(oldest, newest));
         let [first, second] = [1, 2].map(WireVersion::new);
@@ -134,11 +146,13 @@ pub(super) mod tests {
         assert_eq!(read_answer(&welcome(other), own), Err(Failure::Versions { own, other }));
         let failure = read_hello(&hello(other), own).unwrap_err();
         let text = "the peer supports versions 8 to 9 of the replication protocol, and this replica version 3: \
-                    upgrade the older one to a release that supports version 8; an upgrade cannot skip a release";
+                    upgrade the older one to a release that supports version 8; an upgrade cannot skip a release, \
+                    and each must be finalized before the next";
         assert_eq!(failure.to_string(), text);
         let Some(Answer::Refusal(text)) = failure.refusal(ReplicaId::FIRST) else { panic!("expected a refusal") };
         let told = "replica 1 supports version 3 of the replication protocol, and the dialing replica versions 8 to \
-                    9: upgrade the older one to a release that supports version 8; an upgrade cannot skip a release";
+                    9: upgrade the older one to a release that supports version 8; an upgrade cannot skip a release, \
+                    and each must be finalized before the next";
         assert_eq!(text, told);
         assert_eq!(Failure::Garbage.refusal(ReplicaId::FIRST), None, "a non-replica gets no refusal");
     }

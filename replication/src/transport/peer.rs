@@ -16,7 +16,7 @@ use super::event::{Channel, TransportEvent};
 use super::forming::Forming;
 use super::handshake::{Answer, Purpose};
 use super::host::Host;
-use super::negotiation::{Applicant, Failure};
+use super::negotiation::{Applicant, Failure, Welcome};
 use super::resolve::RoundRobin;
 use super::session::Session;
 use super::stream::{Stream, StreamError};
@@ -212,7 +212,7 @@ impl Peer {
         if first != second || first != third {
             return Err("another attempt to connect has interrupted this one".into());
         }
-        let (terms, version) = first;
+        let Welcome { terms, version, .. } = first;
         if terms.session < self.last || terms.session.get() > MAX_NUMBER {
             return Err(Failure::Garbage.to_string());
         }

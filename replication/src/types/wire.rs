@@ -70,10 +70,17 @@ impl WireVersions {
         u8::try_from(newest).ok().filter(|_| is_spoken).map(WireVersion)
     }
 
+    /// Returns whether the range reaches below this release's. A replica offers that until it has seen its cluster
+    /// finalized.
+    pub(crate) fn has_older(self) -> bool {
+        self.oldest < WireVersions::OWN.oldest
+    }
+
     /// Returns advice for the operator when the two ranges do not overlap.
     pub(crate) fn advice(self, other: WireVersions) -> String {
         format!(
-            "upgrade the older one to a release that supports version {}; an upgrade cannot skip a release",
+            "upgrade the older one to a release that supports version {}; an upgrade cannot skip a release, and each \
+             must be finalized before the next",
             self.oldest.max(other.oldest)
         )
     }

@@ -3,7 +3,7 @@
 use super::denials::Denial;
 use super::key_pattern::KeyPattern;
 use super::needs::{KeyAccess, Keys, Needs};
-use crate::redis::{self, CATEGORIES, CommandSpec, Release, SubscriptionKind, names, table};
+use crate::redis::{self, CATEGORIES, CommandSpec, SubscriptionKind, names, table};
 use bytes::Bytes;
 use skink_engine::command::{Matcher, Pattern};
 use skink_engine::key::Space;
@@ -167,12 +167,10 @@ impl Selector {
         self.rules_with(self.command_rules())
     }
 
-    /// Returns the rules for a script's commands, without those that an older leader might reject: they name none of
-    /// Skink's commands, or only those of 0.4.0. Of those, scripts can call nothing but `UPGRADE HELP`.
+    /// Returns the rules for a script's commands, without those that name none of Skink's commands. A leader of another
+    /// release might reject those.
     pub(super) fn effective_rules(&self) -> Vec<u8> {
-        let matters = |spec: &&CommandSpec| spec.since != Release::V0_4;
-        let has_effect =
-            |name: &str| name == "@all" || named_commands(name).is_ok_and(|specs| specs.iter().any(matters));
+        let has_effect = |name: &str| name == "@all" || named_commands(name).is_ok_and(|specs| !specs.is_empty());
         let mut rules = self.command_rules.clone();
         rules.retain(|rule| has_effect(&rule[1..]));
         self.rules_with(rules.join(" ").into())

@@ -78,11 +78,14 @@ fn errors_have_a_position_and_quote_no_password() {
 }
 
 #[test]
-fn rules_for_the_leader_omit_what_an_older_release_rejects() {
+fn rules_for_the_leader_omit_those_that_name_no_command() {
     let text =
         b"user a ~a alldbs +@all -@array -vadd -upgrade -waitaof +select|0 -del -@hash (alldbs +script|show +get)\n";
     let users = acl_file::parse(text, Exposure::Loopback).unwrap().users;
-    assert_eq!(users[0].rules(), "~a resetchannels +@all -del -@hash\nresetchannels -@all +get");
+    assert_eq!(
+        users[0].rules(),
+        "~a resetchannels +@all -upgrade -waitaof -del -@hash\nresetchannels -@all +script|show +get"
+    );
 }
 
 #[test]

@@ -24,7 +24,6 @@ use crate::proxy::stall::StallErrors;
 use crate::redis::AdminRequest;
 use crate::resp::Frame;
 use crate::statement::Literal;
-use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
@@ -63,10 +62,9 @@ pub(super) fn execute(
         R::ChangeMembers(change) => pipeline.start_with_effect(change_members(replica, change), Effect::Uncertain),
         R::FinalizeUpgrade => pipeline.start_with_effect(finalize_upgrade(replica), Effect::Uncertain),
         R::Wait { replicas, timeout_ms } => wait(replica, pipeline, replicas, timeout_ms),
-        R::WaitDurable => match replica.engine().decided_version().allow(ClusterVersion::V7) {
-            Ok(()) => pipeline.frame(&Frame::Array([1, queries::peers_in_quorum(replica)].map(Frame::Integer).into())),
-            Err(error) => pipeline.error(format_args!("ERR {error}")),
-        },
+        R::WaitDurable => {
+            pipeline.frame(&Frame::Array([1, queries::peers_in_quorum(replica)].map(Frame::Integer).into()))
+        }
         R::BackgroundSave => {
             if server.save_in_background() {
                 pipeline.reply(|writer| writer.simple("Background saving started"));

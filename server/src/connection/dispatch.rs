@@ -18,7 +18,7 @@ use crate::redis::{
 use crate::resp::Arguments;
 use crate::script::call::{Body, Step};
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, Command, CommandError};
+use skink_engine::command::{Command, CommandError};
 use skink_engine::key::Space;
 use std::fmt::Display;
 
@@ -28,7 +28,6 @@ pub(super) const NO_DATABASE: &str = "ERR this connection's last SELECT failed; 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
     pub(super) fn dispatch(&mut self, mut arguments: Arguments) {
-        self.pipeline.output_mut().set_cluster_version(self.context.server.replica.engine().decided_version());
         let found = redis::find(&arguments);
         self.pipeline.calls_mut().begin(found.as_ref().ok().copied());
         let spec = match found {
@@ -116,9 +115,7 @@ impl Connection {
                 self.router().call(Body::One(Step::Command(command)), Vec::new())
             }
             Request::Execute { command, shape } => self.router().execute(command, shape),
-            Request::Script { request: ScriptRequest::Kill, .. }
-                if self.context.server.replica.engine().decided_version() >= ClusterVersion::V7 =>
-            {
+            Request::Script { request: ScriptRequest::Kill, .. } => {
                 self.pipeline.start(aborts::kill(&self.context.server, Caller::of(&self.auth)))
             }
             Request::Script { database, request } => {

@@ -278,7 +278,7 @@ impl Connection {
         }
         let version = hello.version.unwrap_or(self.pipeline.output().version());
         self.pipeline.output_mut().set_version(version);
-        self.pipeline.frame(&hello::reply(&self.context.server, Port::Data, version, self.session.id()));
+        self.pipeline.frame(&hello::reply(Port::Data, version, self.session.id()));
     }
 
     /// Handles `STATEMENT`.

@@ -367,7 +367,7 @@ impl Pipeline {
             write(&mut self.output.writer());
         } else {
             let mut bytes = BytesMut::new();
-            write(&mut ReplyWriter::new(&mut bytes, self.output.version()).at(self.output.cluster_version()));
+            write(&mut ReplyWriter::new(&mut bytes, self.output.version()));
             self.queued_bytes += bytes.len();
             self.queue.push_back(Entry::Encoded(bytes.freeze()));
         }

@@ -232,7 +232,7 @@ impl SentinelConnection {
         hello::check(request, &mut self.auth, &mut self.input)?;
         request.name.iter().for_each(|name| self.client.set_name(name));
         self.version = request.version.unwrap_or(self.version);
-        Ok(hello::reply(&self.server, Port::Sentinel, self.version, self.client.id()))
+        Ok(hello::reply(Port::Sentinel, self.version, self.client.id()))
     }
 
     fn report(&self) -> Report<'_> {

@@ -39,7 +39,7 @@ pub(crate) enum Kind {
     BackupFinished,
     /// Unconfirmed deliveries were returned or dropped.
     Redelivery,
-    /// A call exceeded a limit, or was killed. Needs cluster version 7.
+    /// A call exceeded a limit, or was killed.
     Abort,
 }
 

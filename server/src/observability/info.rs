@@ -15,7 +15,7 @@ use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
 use crate::observability::process;
-use crate::redis::SubscriptionKind;
+use crate::redis::{REDIS_VERSION, SubscriptionKind};
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use crate::statement::show::{Installation, to_fields};
@@ -88,7 +88,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         (
             "Server",
             vec![
-                ("redis_version", redis_version(server).to_string()),
+                ("redis_version", REDIS_VERSION.to_string()),
                 ("skink_version", SKINK_VERSION.to_string()),
                 ("cluster_version", engine.decided_version().to_string()),
                 ("max_cluster_version", ClusterVersion::NEWEST.to_string()),
@@ -230,11 +230,6 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     all
 }
 
-/// Returns the version of Redis that the server reports.
-pub(crate) fn redis_version(server: &ServerContext) -> &'static str {
-    crate::redis::redis_version(server.replica.engine().decided_version())
-}
-
 /// Returns the reply to `TIME`: the cluster time, in seconds and microseconds since the Unix epoch.
 pub(crate) fn time(server: &ServerContext) -> Frame {
     let now = server.replica.cluster_time();
@@ -344,10 +339,7 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("maxmemory-policy", "noeviction".to_string()),
         ("parallelizer", config.replica.parallelizer.to_string()),
         ("port", server.address.port().to_string()),
-        (
-            "script.timeout_ms",
-            config.replica.effective_script_timeout(server.replica.engine().decided_version()).as_millis().to_string(),
-        ),
+        ("script.timeout_ms", config.replica.effective_script_timeout().as_millis().to_string()),
         ("recovery.rate_bytes", config.replica.recovery_rate.unwrap_or(0).to_string()),
         ("proto-max-bulk-len", shape.max_value_len.to_string()),
         ("save", String::new()),

@@ -15,7 +15,7 @@ pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
         ServerQuery::Constant(_) | ServerQuery::Ping(_) => query.constant_reply().expect("the reply is constant"),
         ServerQuery::Time => info::time(server),
         ServerQuery::Info(sections) => Frame::bulk(info::info(server, &sections)),
-        ServerQuery::Command(query) => command_info::reply(&query, server.replica.engine().decided_version()),
+        ServerQuery::Command(query) => command_info::reply(&query),
         ServerQuery::Help(spec) => command_info::help(spec),
         ServerQuery::ConfigGet(patterns) => info::config(server, &patterns),
         ServerQuery::SlowLogGet(count) => slow_requests(&server.slow_log, count),

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::family::delivery::Slot;
 use skink_engine::command::family::list::{ListOperation, Side};
-use skink_engine::command::{Action, ClusterVersion, Command, DeliveryCommand, ListCommand, Matcher};
+use skink_engine::command::{Action, Command, DeliveryCommand, ListCommand, Matcher};
 use skink_replication::runtime::{Replica, RequestClock};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Once};
@@ -87,7 +87,6 @@ impl Redelivery {
     #[inline]
     pub(crate) fn covers(&self, command: &Command) -> bool {
         Pop::of(command).is_some_and(|pop| pop.keys.iter().any(|key| self.is_queue(key)))
-            && self.replica.engine().decided_version() >= ClusterVersion::V7
     }
 
     /// Replaces a pop from a job queue by a take, which gets its slot when it is submitted.

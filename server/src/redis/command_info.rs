@@ -1,30 +1,24 @@
 //! Builds the replies to `COMMAND` and `HELP` from the command table.
 
 use super::arguments::ArgumentReader;
-use super::table::{self, AtV6, CommandSpec, Requested};
+use super::table::{self, CommandSpec, Requested};
 use super::{CommandFilter, CommandQuery, ServerQuery, categories_of, key_specs, syntax};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, Pattern};
+use skink_engine::command::Pattern;
 
 /// Returns the reply to `COMMAND` or one of its subcommands.
-pub fn reply(query: &CommandQuery, version: ClusterVersion) -> Frame {
-    let extent = |spec: &CommandSpec| if version == ClusterVersion::V6 { spec.at_v6 } else { AtV6::Complete };
-    let exists = |spec: &&CommandSpec| extent(spec) != AtV6::Missing;
-    let all = || table::all().filter(exists);
-    let named = |name: &Bytes| named(name).filter(exists);
-    let info = |spec: &'static CommandSpec| info(spec, extent(spec));
-    let docs = |spec: &'static CommandSpec| docs(spec, extent(spec));
+pub fn reply(query: &CommandQuery) -> Frame {
     match query {
-        CommandQuery::All => Frame::Array(all().map(info).collect()),
-        CommandQuery::Count => Frame::Integer(i64::try_from(all().count()).unwrap_or(i64::MAX)),
-        CommandQuery::List(filter) => list(table::with_subcommands().filter(exists).collect(), filter.as_ref()),
+        CommandQuery::All => Frame::Array(table::all().map(info).collect()),
+        CommandQuery::Count => Frame::Integer(i64::try_from(table::all().count()).unwrap_or(i64::MAX)),
+        CommandQuery::List(filter) => list(table::with_subcommands().collect(), filter.as_ref()),
         CommandQuery::Keys { arguments, with_flags } => key_specs::keys_of(arguments, *with_flags),
-        CommandQuery::Info(names) if names.is_empty() => reply(&CommandQuery::All, version),
+        CommandQuery::Info(names) if names.is_empty() => reply(&CommandQuery::All),
         CommandQuery::Info(names) => {
             Frame::Array(names.iter().map(|name| named(name).map_or(Frame::Null, info)).collect())
         }
-        CommandQuery::Docs(names) if names.is_empty() => Frame::Map(all().map(docs).collect()),
+        CommandQuery::Docs(names) if names.is_empty() => Frame::Map(table::all().map(docs).collect()),
         // Unknown names are omitted, as in Redis.
         CommandQuery::Docs(names) => Frame::Map(names.iter().filter_map(named).map(docs).collect()),
     }
@@ -76,11 +70,11 @@ fn named(name: &Bytes) -> Option<&'static CommandSpec> {
 }
 
 /// Returns the ten-element description of Redis 7, with empty tips.
-fn info(spec: &'static CommandSpec, extent: AtV6) -> Frame {
+fn info(spec: &'static CommandSpec) -> Frame {
     let statuses = |names: Vec<String>| Frame::Set(names.into_iter().map(Frame::simple).collect());
     Frame::Array(vec![
         Frame::bulk(spec.name),
-        Frame::Integer(i64::from(if extent == AtV6::WithoutOptions { spec.arity.abs() } else { spec.arity })),
+        Frame::Integer(i64::from(spec.arity)),
         statuses(
             spec.flags.names().chain(key_specs::are_movable(spec).then_some("movablekeys")).map(String::from).collect(),
         ),
@@ -90,29 +84,22 @@ fn info(spec: &'static CommandSpec, extent: AtV6) -> Frame {
         statuses(categories_of(spec).map(|category| format!("@{category}")).collect()),
         Frame::Array(Vec::new()),
         key_specs::describe(spec),
-        Frame::Array(spec.subcommands.iter().map(|subcommand| info(subcommand, extent)).collect()),
+        Frame::Array(spec.subcommands.iter().map(info).collect()),
     ])
 }
 
-fn docs(spec: &'static CommandSpec, extent: AtV6) -> (Frame, Frame) {
+fn docs(spec: &'static CommandSpec) -> (Frame, Frame) {
     let mut entries = vec![
         (Frame::bulk("summary"), Frame::bulk(spec.summary)),
         (Frame::bulk("since"), Frame::bulk(spec.since.name())),
         (Frame::bulk("group"), Frame::bulk(spec.group)),
     ];
     if !spec.syntax.is_empty() {
-        let text = match spec.syntax.split_once(" [") {
-            Some((required, _)) if extent == AtV6::WithoutOptions => required,
-            _ => spec.syntax,
-        };
-        let arguments = syntax::describe(&syntax::parse(text), &mut key_specs::indexes(spec));
+        let arguments = syntax::describe(&syntax::parse(spec.syntax), &mut key_specs::indexes(spec));
         entries.push((Frame::bulk("arguments"), arguments));
     }
     if !spec.subcommands.is_empty() {
-        entries.push((
-            Frame::bulk("subcommands"),
-            Frame::Map(spec.subcommands.iter().map(|subcommand| docs(subcommand, extent)).collect()),
-        ));
+        entries.push((Frame::bulk("subcommands"), Frame::Map(spec.subcommands.iter().map(docs).collect())));
     }
     (Frame::bulk(spec.name), Frame::Map(entries))
 }

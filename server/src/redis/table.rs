@@ -36,7 +36,6 @@ pub struct CommandSpec {
     /// Its subcommands.
     pub subcommands: &'static [CommandSpec],
     parser: AnyParser,
-    pub(super) at_v6: AtV6,
     /// The ACL categories of the command and its subcommands, if they do not follow from the flags and the group.
     pub(super) categories: Option<&'static [&'static str]>,
     /// The number of arguments that make up the name.
@@ -65,14 +64,6 @@ pub enum Secrets {
     From(u8),
     /// Those after the name of a setting that may be a password.
     Settings,
-}
-
-/// How `COMMAND` describes a command at cluster version 6.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum AtV6 {
-    Complete,
-    WithoutOptions,
-    Missing,
 }
 
 /// A release of Skink.
@@ -247,7 +238,6 @@ impl Row {
             summary,
             subcommands: &[],
             parser,
-            at_v6: AtV6::Complete,
             categories: None,
             words,
             fingerprint,
@@ -259,11 +249,6 @@ impl CommandSpec {
     /// Sets which arguments may be passwords.
     pub(super) const fn with_secrets(self, secrets: Secrets) -> CommandSpec {
         CommandSpec { secrets, ..self }
-    }
-
-    /// Sets how much of the command exists at cluster version 6.
-    pub(super) const fn with_v6(self, at_v6: AtV6) -> CommandSpec {
-        CommandSpec { at_v6, ..self }
     }
 
     /// Sets which arguments are keys.

@@ -26,7 +26,7 @@ pub use frame::Frame;
 
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{ClusterVersion, Double};
+use skink_engine::command::Double;
 use std::fmt::{self, Write};
 
 /// The version of the protocol that a connection speaks; `HELLO` changes it.
@@ -54,23 +54,12 @@ impl ProtocolVersion {
 pub struct ReplyWriter<'a> {
     out: &'a mut BytesMut,
     version: ProtocolVersion,
-    cluster_version: ClusterVersion,
 }
 
 impl<'a> ReplyWriter<'a> {
-    /// Creates a writer that appends to `out`, for the newest cluster version.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut BytesMut, version: ProtocolVersion) -> ReplyWriter<'a> {
-        ReplyWriter { out, version, cluster_version: ClusterVersion::NEWEST }
-    }
-
-    /// Sets the cluster version, which determines the text of doubles.
-    pub fn at(self, cluster_version: ClusterVersion) -> ReplyWriter<'a> {
-        ReplyWriter { cluster_version, ..self }
-    }
-
-    /// Returns the cluster version that it writes for.
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.cluster_version
+        ReplyWriter { out, version }
     }
 
     /// Writes `+OK`.
@@ -167,7 +156,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
-        self.decimal(&Double(number).text(self.cluster_version));
+        self.decimal(&Double(number).text());
     }
 
     /// Writes a single-line status that need not be UTF-8.

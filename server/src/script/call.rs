@@ -8,14 +8,14 @@ use crate::resp::ProtocolVersion;
 use crate::util::parse_hex;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{Access, ClusterVersion, Command, Precondition, share, shared_bytes};
+use skink_engine::command::{Access, Command, Precondition, share, shared_bytes};
 use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::io;
 
 /// The most bytes in a reply that is compressed to fit in a message. Some libraries' scripts return the whole backlog
-/// that they have moved. Needs cluster version 7.
+/// that they have moved.
 pub(crate) const MAX_LONG_REPLY_LEN: usize = 256 << 20;
 /// Precedes a compressed reply. No RESP value begins with it.
 const COMPRESSED: u8 = 0;
@@ -87,7 +87,7 @@ pub(crate) struct Answer {
     pub(crate) denial: Option<Denial>,
     /// The most destructive flush and its revision, for the history.
     pub(crate) flush: Option<(Command, Revision)>,
-    /// For how many microseconds the call has run. From cluster version 7, this follows the other fields as a varint.
+    /// For how many microseconds the call has run. This follows the other fields as a varint.
     #[serde(skip)]
     pub(crate) run_us: Option<u64>,
 }
@@ -112,10 +112,10 @@ pub(crate) fn compress_reply(reply: Bytes) -> io::Result<Bytes> {
 }
 
 impl Answer {
-    pub(crate) fn encode(&self, version: ClusterVersion) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         match self.run_us {
-            Some(run_us) if version >= ClusterVersion::V7 => encode(&(self, run_us)),
-            _ => encode(self),
+            Some(run_us) => encode(&(self, run_us)),
+            None => encode(self),
         }
     }
 
@@ -136,16 +136,13 @@ impl Answer {
 
 #[cfg(test)]
 mod tests {
-    use super::{Answer, ClusterVersion};
+    use super::Answer;
 
     #[test]
-    fn answer_has_the_encoding_of_each_release() {
+    fn answer_keeps_its_encoding() {
         let answer = Answer { reply: ":1".into(), run_us: Some(300), ..Answer::default() };
-        for (version, bytes, run_us) in
-            [(ClusterVersion::V6, &b"\x02:1\0\0\0"[..], None), (ClusterVersion::V7, b"\x02:1\0\0\0\xac\x02", Some(300))]
-        {
-            assert_eq!(answer.encode(version), bytes);
-            assert_eq!(Answer::decode(&bytes.into()).unwrap().run_us, run_us);
-        }
+        let bytes = &b"\x02:1\0\0\0\xac\x02"[..];
+        assert_eq!(answer.encode(), bytes);
+        assert_eq!(Answer::decode(&bytes.into()).unwrap().run_us, Some(300));
     }
 }

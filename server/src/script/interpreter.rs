@@ -10,7 +10,7 @@ use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, ClusterVersion, Command, DatabaseCommand, Flush, Reply, Transaction};
+use skink_engine::command::{Access, Command, DatabaseCommand, Flush, Reply, Transaction};
 use skink_engine::engine::Draft;
 use skink_engine::env::memory::{self, Purpose};
 use skink_engine::key::Space;
@@ -95,18 +95,12 @@ impl Interpreter {
         };
         let execution =
             Execution { environment: &self.environment, draft, user, denial: None, silent_peers: BTreeSet::new() };
-        // Without a server, the round is over and its replies are dropped.
-        let cluster_version = self
-            .environment
-            .server()
-            .map_or(ClusterVersion::OLDEST, |server| server.replica.engine().decided_version());
         let mut run = CallRun {
             vm,
             current_script,
             statistics: &self.statistics,
             execution,
             version,
-            cluster_version,
             reply: BytesMut::new(),
             has_watched_key_changed: false,
         };
@@ -132,10 +126,10 @@ impl Interpreter {
         let run_us = Some(rounded_micros(began.elapsed()));
         let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us };
         if is_aborted {
-            return Ok(Ending::Discard(answer.encode(cluster_version)));
+            return Ok(Ending::Discard(answer.encode()));
         }
         answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
-        Ok(Ending::Commit(answer.encode(cluster_version)))
+        Ok(Ending::Commit(answer.encode()))
     }
 }
 
@@ -153,14 +147,13 @@ struct CallRun<'a> {
     statistics: &'a ScriptStatistics,
     execution: Execution<'a>,
     version: ProtocolVersion,
-    cluster_version: ClusterVersion,
     reply: BytesMut,
     has_watched_key_changed: bool,
 }
 
 impl CallRun<'_> {
     fn write(&mut self, frame: &Frame) {
-        frame.write(&mut ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version));
+        frame.write(&mut ReplyWriter::new(&mut self.reply, self.version));
     }
 
     /// `check` is an empty transaction that aborts if a watched key has changed.
@@ -196,11 +189,7 @@ impl CallRun<'_> {
         if self.reply.len() <= MAX_CALL_LEN {
             return Ok(());
         }
-        let max_len = if self.cluster_version >= ClusterVersion::V7 {
-            self.execution.draft.memory().scale(call::MAX_LONG_REPLY_LEN)
-        } else {
-            MAX_CALL_LEN
-        };
+        let max_len = self.execution.draft.memory().scale(call::MAX_LONG_REPLY_LEN);
         if self.reply.len() > max_len { Err(Abort::Rejected(reply_too_long(max_len).to_string())) } else { Ok(()) }
     }
 
@@ -209,7 +198,6 @@ impl CallRun<'_> {
         self.execution.environment.server()?;
         if let ScriptRequest::Run { script: ScriptName::Source(source), .. } | ScriptRequest::Load(source) = request
             && let Err(reason) = lua::check_source_len(source)
-            && self.cluster_version >= ClusterVersion::V7
         {
             // Unlike the compiler's other errors, this is a limit (L5).
             self.current_script.set(Some(lua::sha1(source)));
@@ -222,10 +210,10 @@ impl CallRun<'_> {
                 }
                 Ok(script) => {
                     self.current_script.set(Some(script.sha));
-                    self.vm.set_memory_limit(self.cluster_version, self.execution.draft.memory());
+                    self.vm.set_memory_limit(self.execution.draft.memory());
                     let access = if script.is_read_only { Access::Read } else { *access };
                     let mut host = ScriptHost { execution: &mut self.execution, database, access };
-                    let mut writer = ReplyWriter::new(&mut self.reply, self.version).at(self.cluster_version);
+                    let mut writer = ReplyWriter::new(&mut self.reply, self.version);
                     let source = if let ScriptName::Source(source) = name { &source[..] } else { &[] };
                     let mut run = self.statistics.begin(script.sha, source);
                     let result = self.vm.run(&script, keys, arguments, &mut host, &mut writer);

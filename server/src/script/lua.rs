@@ -23,10 +23,9 @@ use bytes::{Bytes, BytesMut};
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
-use limits::{Limits, MAX_MEMORY, Reservation, V6_MAX_MEMORY, check_limits, out_of_memory};
+use limits::{Limits, MAX_MEMORY, Reservation, check_limits, out_of_memory};
 use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
 use sha1::{Digest, Sha1};
-use skink_engine::command::ClusterVersion;
 use skink_engine::env::memory::MemoryBudget;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -99,14 +98,9 @@ impl Vm {
         self.limits.set_cancel_flag(flag);
     }
 
-    /// From now on, scripts have the memory limit of `version`, scaled to `memory`. A new VM has that of the oldest
-    /// version.
-    pub fn set_memory_limit(&mut self, version: ClusterVersion, memory: MemoryBudget) {
-        self.limits.set_max_memory(if version >= ClusterVersion::V7 {
-            memory.scale(MAX_MEMORY)
-        } else {
-            V6_MAX_MEMORY
-        });
+    /// From now on, scripts have the memory limit scaled to `memory`.
+    pub fn set_memory_limit(&mut self, memory: MemoryBudget) {
+        self.limits.set_max_memory(memory.scale(MAX_MEMORY));
     }
 
     /// Returns a compiled script, unless the bounded cache has dropped it.
@@ -141,26 +135,23 @@ impl Vm {
     ) -> Result<(), Abort> {
         libraries::reset(&self.lua);
         self.limits.enforce(&self.lua, || {
-            let result = self
-                .environment
-                .enter(&self.lua, reply.cluster_version(), keys, arguments)
-                .and_then(|()| self.call(script, host, reply));
+            let result =
+                self.environment.enter(&self.lua, keys, arguments).and_then(|()| self.call(script, host, reply));
             result.and(self.environment.leave(&self.lua))
         })
     }
 
     fn call(&self, script: &Script, host: &mut dyn Host, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
         let protocol = |is_resp3| if is_resp3 { ProtocolVersion::Resp3 } else { ProtocolVersion::Resp2 };
-        let version = reply.cluster_version();
         let mut buffer = BytesMut::with_capacity(512);
         // Returns the result, and whether it is an error table. The interrupt at its call has checked the limits.
         let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
-            let frame = match from_lua::arguments(lua, &values, self.limits.max_memory(), version)? {
+            let frame = match from_lua::arguments(lua, &values, self.limits.max_memory())? {
                 Err(text) => Frame::error(text),
                 Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
                 Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
             };
-            let value = to_lua::convert(lua, &frame, protocol(is_resp3), version, &mut buffer)?;
+            let value = to_lua::convert(lua, &frame, protocol(is_resp3), &mut buffer)?;
             Ok((value, matches!(frame, Frame::Error(_))))
         };
         let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self.lua.scope(|scope| {

@@ -24,7 +24,7 @@ impl Info {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(sanitize)
     }
 
-    /// Returns the number of the cluster version.
+    /// Returns the number of the cluster version, or 0 if the server reports none.
     pub fn cluster_version(&self) -> u16 {
         self.version("cluster_version")
     }
@@ -39,8 +39,7 @@ impl Info {
         self.cluster_version() < self.max_cluster_version().max(ClusterVersion::NEWEST.into())
     }
 
-    /// Release 0.3.0 reports no versions.
     fn version(&self, name: &str) -> u16 {
-        self.field(name).and_then(|number| number.parse().ok()).unwrap_or(ClusterVersion::V6.into())
+        self.field(name).and_then(|number| number.parse().ok()).unwrap_or_default()
     }
 }

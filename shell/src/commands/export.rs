@@ -109,7 +109,6 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
             bar.set_position(count);
         }
     }
-    // Release 0.3.0 has no deliveries, and answers with an error.
     let deliveries = client.request(&[b"EXPORT", b"DELIVERIES"]).map_err(ExportError::Interrupted)?;
     // The cut also ends with its connection, so a failure to release it does not matter.
     drop(client.request(&[b"EXPORT", b"END"]));

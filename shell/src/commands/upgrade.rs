@@ -4,7 +4,7 @@ use crate::client::info::Info;
 use crate::client::{AccessError, Client, ClientError, Connector, ErrorCode, Reply, Timeouts, without_code};
 use crate::config::cli::UpgradeArguments;
 use crate::terminal::report;
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use thiserror::Error;
@@ -40,10 +40,8 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
     arguments.connection.connect.reject_database()?;
     let connector = arguments.connection.connector()?;
     let mut client = connector.connect(Timeouts::default())?;
-    let mut begins_redelivery = false;
     if arguments.finalize {
         client = find_upgraded_server(&connector, client)?;
-        begins_redelivery = ask(&mut client)?.cluster_version() < ClusterVersion::V7.into();
         match client.request(&[b"UPGRADE", b"FINALIZE"]) {
             Err(error) => return Err(UpgradeError::Uncertain(error.to_string())),
             Ok(Reply::Error(text)) => {
@@ -62,36 +60,19 @@ pub fn run(arguments: &UpgradeArguments) -> Result<ExitCode, UpgradeError> {
         let text = format!("cluster version {version}, as far as {address} knows; {ADVICE}\n");
         return Ok(report::output(&text));
     }
-    let mut text = format!("cluster version {version}: the upgrade is finalized\n");
-    if begins_redelivery {
-        text += &describe_redelivery(&mut client);
-    }
-    Ok(report::output(&text))
-}
-
-/// Returns a line about the lists whose pops behave differently from now on.
-fn describe_redelivery(client: &mut Client) -> String {
-    let patterns = match &client.request(&[b"CONFIG", b"GET", b"redeliver"]) {
-        Ok(Reply::Map(pairs)) if let [(_, Reply::Bulk(patterns))] = &pairs[..] => patterns.escape_ascii().to_string(),
-        // The user may lack the permission.
-        _ => "the setting".into(),
-    };
-    let address = client.address();
-    if patterns.is_empty() {
-        return format!("redelivery is off at {address} (--redeliver): a failure can lose a popped job\n");
-    }
-    format!(
-        "redelivery is on at {address} for lists that match {patterns} (--redeliver): after a failure, a popped \
-         element may return to its list\n"
-    )
+    Ok(report::output(&format!("cluster version {version}: the upgrade is finalized\n")))
 }
 
 fn ask(client: &mut Client) -> Result<Info, UpgradeError> {
     let info = Info::ask(client).map_err(UpgradeError::Refused)?;
-    match info.field("skink_version") {
-        Some(_) => Ok(info),
-        None => Err(UpgradeError::Refused(format!("{} is not a Skink server", client.address()))),
+    let address = client.address();
+    if info.field("skink_version").is_none() {
+        return Err(UpgradeError::Refused(format!("{address} is not a Skink server")));
     }
+    if info.cluster_version() < ClusterVersion::OLDEST.into() {
+        return Err(UpgradeError::Refused(format!("{address} {NEEDS_VERSION_6}; {FINALIZE_ADVICE}")));
+    }
+    Ok(info)
 }
 
 /// Moves on to a server with the new release, because only such a server knows what all members support.

@@ -1,7 +1,6 @@
 //! Counts the keys or the commands in the lines of `MONITOR`, in bounded memory.
 
 use bytes::Bytes;
-use skink_engine::command::ClusterVersion;
 use skink_server::redis::{self, CommandQuery, ConnectionRequest, Request, command_info};
 use skink_server::resp::{Arguments, Frame, split_inline};
 use skink_server::statement::{Limits, Statement, parse};
@@ -81,7 +80,7 @@ fn keys_of(arguments: Arguments) -> Vec<Vec<u8>> {
         // A command that was cut short may not parse, but its keys still have their positions.
         _ => {
             let query = CommandQuery::Keys { arguments: arguments.into_vec(), with_flags: false };
-            if let Frame::Array(found) = command_info::reply(&query, ClusterVersion::NEWEST) {
+            if let Frame::Array(found) = command_info::reply(&query) {
                 keys.extend(
                     found.iter().filter_map(|key| if let Frame::Bulk(key) = key { Some(key.to_vec()) } else { None }),
                 );

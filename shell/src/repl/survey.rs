@@ -5,7 +5,7 @@ use super::render::{Cell, Grid, View};
 use super::{ShellError, hot};
 use crate::client::info::Info;
 use crate::client::show::{self, ReplicaRow};
-use crate::client::{Access, Client, ClientError, ErrorCode, GenericError, Reply, Timeouts};
+use crate::client::{Access, Client, ClientError, ErrorCode, Reply, Timeouts};
 use crate::terminal::sanitize::sanitize;
 use skink_engine::key::Space;
 use skink_server::statement::survey::{Subject, Survey};
@@ -198,15 +198,10 @@ fn reason(error: ClientError) -> String {
 }
 
 fn request(client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, Failure> {
-    let error = match client.request(arguments).map_err(|error| Failure::Other(reason(error)))? {
-        Reply::Error(error) => error,
-        reply => return Ok(reply),
-    };
-    let code = ErrorCode::of(&error);
-    if code == ErrorCode::Syntax || GenericError::of(&error) == Some(GenericError::UnknownCommand) {
-        return Err(Failure::Other("it runs a release before 0.4.0".into()));
+    match client.request(arguments).map_err(|error| Failure::Other(reason(error)))? {
+        Reply::Error(error) => Err(Failure::Refused(ErrorCode::of(&error), error)),
+        reply => Ok(reply),
     }
-    Err(Failure::Refused(code, error))
 }
 
 fn text(client: &mut Client, arguments: &[&[u8]]) -> Result<String, Failure> {

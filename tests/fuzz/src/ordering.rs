@@ -42,7 +42,6 @@ pub fn ordering(data: &[u8]) {
 /// Returns seeds for [`ordering`]: the golden examples of each format, without the version byte.
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
-        include_str!("../../../replication/tests/golden/peer-messages.txt"),
         include_str!("../../../replication/tests/golden/peer-messages-7.txt"),
         include_str!("../../../replication/tests/golden/peer-messages-8.txt"),
         include_str!("../../../replication/tests/golden/ordering-frames-3.txt"),

@@ -4,6 +4,7 @@ mod directories;
 mod mixed;
 mod queues;
 mod standalone;
+mod version_6;
 
 use skink_tests::cluster::{REPLICAS, wait_until};
 use skink_tests::server::{Ended, run, run_release};

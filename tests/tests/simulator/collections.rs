@@ -9,8 +9,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use skink_engine::command::family::keyspace::ExpiryRule;
 use skink_engine::command::family::stream::{GroupOperation, StreamOperation};
 use skink_engine::command::{
-    Action, ClusterVersion, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand,
-    Transaction,
+    Action, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand, Transaction,
 };
 use skink_engine::key::{KeyBuf, ValueType};
 use skink_engine::testing::model::Model;
@@ -25,7 +24,7 @@ thread_local! {
 /// Generates a command, a pipeline or a transaction, on collections of one type.
 pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
     let mut family = FAMILIES.with(|all| all[random.below(all.len() as u64) as usize].clone());
-    if number.is_multiple_of(8) && known.settings().version >= ClusterVersion::V7 {
+    if number.is_multiple_of(8) {
         family = ROWS.with(Clone::clone);
     }
     let seed = [random.below(u64::MAX), number].map(u64::to_le_bytes).concat();

@@ -145,7 +145,7 @@ fn whole_replicas_uphold_invariants() {
     let started = Instant::now();
     let (mut runs, mut operations, mut changes, mut sync_losses, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
     let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
-    let (mut plain_pops, mut dropped_jobs) = (0, 0);
+    let mut dropped_jobs = 0;
     let is_fixed = seconds.is_none();
     let run = |seed: u64| (seed, run_or_panic(seed, rules, bug));
     let all: Vec<(u64, Done)> = match seconds {
@@ -172,7 +172,6 @@ fn whole_replicas_uphold_invariants() {
         sync_losses += done.sync_losses;
         stops += done.stops;
         doubts += done.doubts;
-        plain_pops += done.jobs.popped;
         dropped_jobs += done.jobs.dropped_after_incident;
         let plan = Plan::of_seed(seed, rules, bug);
         let is_of_all =
@@ -181,7 +180,7 @@ fn whole_replicas_uphold_invariants() {
             by_mode[mode] = by_mode[mode].plus(done.recoveries);
         }
         let [classic, speedy, on_demand, handoff] = by_mode;
-        is_covered = ![changes as u64, sync_losses, stops, doubts, plain_pops, dropped_jobs].contains(&0)
+        is_covered = ![changes as u64, sync_losses, stops, doubts, dropped_jobs].contains(&0)
             && ![classic.transfers, speedy.out_of_order_commands, handoff.handoffs].contains(&0)
             && [speedy, on_demand, handoff].iter().all(|mode| mode.out_of_order_reads > 0);
         if is_covered && runs >= planned {
@@ -251,7 +250,7 @@ fn jobs_return_after_an_upgrade_under_every_recovery_mode() {
             .filter(|plan| plan.queues && plan.members == 3)
             .filter(|plan| (0..plan.members).all(|at| plan.recovery(at) == mode));
         let is_covered = plans.any(|plan| {
-            let plan = Plan { version: ClusterVersion::V6, ..plan };
+            let plan = Plan { version: ClusterVersion::OLDEST, ..plan };
             let jobs = campaign::run_plan(plan).unwrap_or_else(|what| panic!("{what}\n{plan:?}")).jobs;
             println!("{mode:?}, seed {}: {jobs:?}", plan.seed);
             jobs.returned > 0

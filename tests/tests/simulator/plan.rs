@@ -120,8 +120,7 @@ impl Plan {
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             version: match seed % 7 {
-                0 if is_usual => ClusterVersion::V6,
-                1 | 2 if is_usual => ClusterVersion::V7,
+                0..3 if is_usual => ClusterVersion::V7,
                 _ => ClusterVersion::NEWEST,
             },
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
@@ -156,7 +155,7 @@ impl Plan {
             log_file_len: 256 << 10,
             max_value_len: MAX_VALUE_LEN,
             identity: Some(Identity { cluster: 1, seed: self.seed }),
-            version: self.version,
+            version: Some(self.version),
         }
     }
 
@@ -202,7 +201,6 @@ impl Plan {
             checkpoint_replay: Duration::from_micros(if self.seed % 11 < 3 { 200 } else { 100_000 }),
             request_timeout: Duration::from_millis([250, 600, 1500][(self.seed / 7 % 3) as usize]),
             script_timeout: Duration::from_millis([20, 120][(self.seed / 17 % 2) as usize]),
-            v6_script_timeout: Duration::from_millis([20, 120][(self.seed / 17 % 2) as usize]),
             recovery: self.recovery(index),
             // Small values, so that there often is a backlog to execute ahead of.
             slice_batches: [1, 4, 64][(self.seed / 3 % 3) as usize],

@@ -14,7 +14,7 @@ use crate::process::{Process, QUEUE_PROXY};
 use crate::world::{Next, World};
 use bytes::Bytes;
 use skink_engine::command::family::list::{ListOperation, Side};
-use skink_engine::command::{ClusterVersion, Command, DeliveryCommand, ListCommand, Put, PutMode, Reply};
+use skink_engine::command::{Command, DeliveryCommand, ListCommand, Put, PutMode, Reply};
 use skink_replication::batch::{LocalCommand, WriteError};
 use skink_replication::cluster::status::Incidents;
 use skink_server::redelivery::TakeOutcome;
@@ -152,7 +152,6 @@ impl World {
         let at = self.any_machine();
         self.queues.last_connection += 1;
         if let Some(process) = &mut self.machines[at].process
-            && process.engine.decided_version() >= ClusterVersion::V7
             && process.proxy(QUEUE_PROXY).in_flight == 0
         {
             let slot = process.deliveries.ledger.begin_take(self.queues.last_connection, Incidents::default());
@@ -213,18 +212,15 @@ impl World {
     }
 
     fn pop(&mut self, consumer: &mut Consumer) -> State {
-        let Some(Process { engine, node, deliveries, .. }) = self.server_of(consumer) else {
+        let Some(Process { node, deliveries, .. }) = self.server_of(consumer) else {
             return State::Disconnected;
         };
         let (keys, side) = (QUEUES.map(Bytes::from).into(), Side::Right);
         consumer.incidents = deliveries.incidents(node);
-        let command = if engine.decided_version() < ClusterVersion::V7 {
-            ListCommand::PopFirst { keys, side, count: None }.into()
-        } else {
-            deliveries.ledger.begin_pop(consumer.connection);
-            let slot = deliveries.ledger.begin_take(consumer.connection, consumer.incidents);
-            DeliveryCommand::Take { keys, is_kept: vec![true; QUEUES.len()], side, slot, names_key: true }.into()
-        };
+        deliveries.ledger.begin_pop(consumer.connection);
+        let slot = deliveries.ledger.begin_take(consumer.connection, consumer.incidents);
+        let command =
+            DeliveryCommand::Take { keys, is_kept: vec![true; QUEUES.len()], side, slot, names_key: true }.into();
         State::Popping { operation: self.submit_for_queue(consumer.at, command), since: self.now }
     }
 

@@ -78,23 +78,10 @@ pub fn entry_digest<E>(
     let (mut hasher, version) = (DefaultHasher::new(), &entry.version);
     (database, &entry.key, &version.value, version.revision.get(), version.expires_at_ms, entry.size).hash(&mut hasher);
     if entry.value_type != ValueType::String {
-        let mut contents = read(&Command::new(database, model::read_all(entry.key.clone(), entry.value_type)))?;
-        remove_versioned_fields(&mut contents);
+        let contents = read(&Command::new(database, model::read_all(entry.key.clone(), entry.value_type)))?;
         format!("{contents:?}").hash(&mut hasher);
     }
     Ok(hasher.finish())
-}
-
-/// Removes the fields of `XINFO` that a finalization changes, although it writes no record.
-fn remove_versioned_fields(reply: &mut Reply) {
-    match reply {
-        Reply::Array(elements) => elements.iter_mut().for_each(remove_versioned_fields),
-        Reply::Map(fields) => {
-            fields.retain(|(name, _)| !matches!(name, Reply::Bytes(name) if name == "active-time" || name == "lag"));
-            fields.iter_mut().for_each(|(_, value)| remove_versioned_fields(value));
-        }
-        _ => {}
-    }
 }
 
 /// Returns the [`entry_digest`] of one of the model's records, or 0 for a stored script.

@@ -47,8 +47,7 @@ impl World {
         let choices = ["KEA", "EAn", "Ex", "Kg$lshzt", "Eg$lshzt", ""];
         let flags = choices[self.random.workload.below(choices.len() as u64) as usize].parse().unwrap();
         for at in 0..self.machines.len() {
-            if self.machines[at].process.as_ref().is_some_and(|process| process.engine.version() >= ClusterVersion::V7)
-            {
+            if self.machines[at].process.is_some() {
                 self.input(at, Input::SetNotifications(flags));
             }
         }

@@ -13,6 +13,7 @@
 //! Integers are little-endian. Instances that executed nothing (markers, barriers and duplicates) have no record.
 
 use super::timeline::{Extent, Mark};
+use crate::command::ClusterVersion;
 use crate::directory::manifest::Manifest;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
@@ -76,6 +77,11 @@ impl AsRef<Extent> for Span {
 }
 
 impl Span {
+    /// Returns whether it can be part of a range. One at cluster version 6 can, because no restorable base precedes it.
+    pub(super) fn is_compatible(&self) -> bool {
+        (UNRECORDED_CLUSTER_VERSION + 1..=ClusterVersion::NEWEST.into()).contains(&self.cluster_version)
+    }
+
     /// Returns the name that the file has in an archive.
     pub fn name(&self) -> String {
         format!("{:016}-{:016}.wal", self.extent.from.instance.get(), self.extent.to.instance.get())

@@ -4,7 +4,6 @@
 //! overlap.
 
 use super::span::Span;
-use crate::command::ClusterVersion;
 use crate::directory::manifest::Manifest;
 use crate::env::Disk;
 use crate::error::Fault;
@@ -65,6 +64,8 @@ pub struct Base {
     pub mark: Mark,
     /// The total length of its segment files, in bytes.
     pub len: u64,
+    /// Whether this release can restore it. One at cluster version 6 is only kept, and backed up, until it expires.
+    pub is_restorable: bool,
 }
 
 impl Base {
@@ -72,7 +73,7 @@ impl Base {
     pub fn of(folder: PathBuf, manifest: &Manifest) -> Base {
         let mark = Mark { instance: manifest.instance, time_ms: manifest.time_ms, digest: Some(manifest.digest()) };
         let len = manifest.files().fold(0_u64, |len, (_, cut)| len.saturating_add(cut.length));
-        Base { folder, cluster: manifest.shape.cluster, mark, len }
+        Base { folder, cluster: manifest.shape.cluster, mark, len, is_restorable: manifest.settings.is_some() }
     }
 }
 
@@ -103,9 +104,9 @@ impl Timeline {
             let path = folder.join(&name);
             let is_in_transition = path.extension().is_some_and(|it| it == "new" || it == "old" || it == "pruned");
             let added = if Span::instances_of_name(&name).is_some() {
-                Span::open(disk, &path).map(|span| match ClusterVersion::try_from(span.cluster_version) {
-                    Ok(_) => found.spans.push(span),
-                    Err(_) => found.incompatible.push(span),
+                Span::open(disk, &path).map(|span| match span.is_compatible() {
+                    true => found.spans.push(span),
+                    false => found.incompatible.push(span),
                 })
             } else if !is_in_transition && disk.metadata(&Manifest::path(&path)).is_ok() {
                 Manifest::read(disk, &path).map(|manifest| found.bases.push(Base::of(path, &manifest)))
@@ -132,7 +133,12 @@ impl Timeline {
         self.incompatible.sort_by_key(|span| span.extent.from.instance);
     }
 
-    /// Returns the restorable ranges, oldest first.
+    /// Returns the ranges that this release can restore, oldest first.
+    pub fn restorable_ranges(&self) -> Vec<Extent> {
+        ranges(self.bases.iter().filter(|base| base.is_restorable), &self.spans)
+    }
+
+    /// Returns all ranges of history, oldest first.
     pub fn ranges(&self) -> Vec<Extent> {
         ranges(&self.bases, &self.spans)
     }
@@ -143,7 +149,8 @@ impl Timeline {
     }
 
     /// Returns what a backup of the checkpoint at `instance` needs in order to restore everything before it: for each
-    /// range, its first base and its spans.
+    /// range, its first base and its spans. If that base is not restorable, the first one that is follows, without
+    /// spans.
     pub fn before(&self, instance: Instance) -> Vec<(&Base, Vec<&Span>)> {
         let earlier = self.ranges().into_iter().map(|range| range.from.instance).filter(|first| *first < instance);
         let range = |first| {
@@ -151,7 +158,15 @@ impl Timeline {
             spans.retain(|span| span.extent.from.instance < instance);
             Some((self.bases.iter().find(|base| base.mark.instance == first)?, spans))
         };
-        earlier.filter_map(range).collect()
+        let mut needed: Vec<_> = earlier.filter_map(range).collect();
+        if let Some(first) = self.bases.iter().find(|base| base.is_restorable)
+            && first.mark.instance < instance
+            && needed.iter().all(|(base, _)| *base != first)
+        {
+            let at = needed.partition_point(|(base, _)| base.mark.instance < first.mark.instance);
+            needed.insert(at, (first, Vec::new()));
+        }
+        needed
     }
 }
 
@@ -171,7 +186,7 @@ pub fn chain<T: AsRef<Extent>>(mut instance: Instance, pieces: &[T]) -> Vec<&T> 
 
 /// Returns the ranges that can be restored from these bases and pieces of history, oldest first. Both must be in the
 /// order of their first instances.
-pub fn ranges<T: AsRef<Extent>>(bases: &[Base], pieces: &[T]) -> Vec<Extent> {
+pub fn ranges<'a, T: AsRef<Extent>>(bases: impl IntoIterator<Item = &'a Base>, pieces: &[T]) -> Vec<Extent> {
     let mut ranges: Vec<Extent> = Vec::new();
     for &Base { mark: from, .. } in bases {
         if ranges.last().is_none_or(|range| range.to.instance < from.instance) {

@@ -69,7 +69,7 @@ impl Limit {
     }
 }
 
-/// Which limits apply. Cluster version 6 has only `Standard`.
+/// Which limits apply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Allowance {
     Standard,

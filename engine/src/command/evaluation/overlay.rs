@@ -1,5 +1,6 @@
 //! A view that layers a transaction's changes over the state.
 
+use crate::command::ClusterVersion;
 use crate::command::sizes::CHANGE_OVERHEAD;
 use crate::command::{Effect, Effects, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
@@ -120,7 +121,7 @@ impl<'a> Overlay<'a> {
 
     /// Returns an overlay on nothing, for commands on strings. Their effects and replies depend on no setting.
     pub(super) fn empty(revision: Revision) -> Self {
-        Overlay { base: None, settings: Settings::default(), revision, layer: Layer::default() }
+        Overlay { base: None, settings: Settings::at(ClusterVersion::OLDEST), revision, layer: Layer::default() }
     }
 
     pub(super) fn into_layer(self) -> Layer {

@@ -4,15 +4,15 @@
 //! has the same effects when it executes, and cannot exceed a limit then (L2). Unless they are large, those effects
 //! stay attached to it.
 //!
-//! From cluster version 7, a transaction that outgrows those limits forgets its commands, and becomes an [`Apply`].
+//! A transaction that outgrows those limits forgets its commands, and becomes an [`Apply`].
 
 use super::budget::Budget;
 use super::overlay::{Layer, Overlay};
 use super::transaction::WORK_PER_CHANGE;
 use super::{evaluate_part, evaluate_within};
 use crate::command::{
-    Apply, ClusterVersion, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees,
-    Outcome, Reply, Transaction, View,
+    Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees, Outcome, Reply,
+    Transaction, View,
 };
 use crate::error::Fault;
 use crate::key::Key;
@@ -66,7 +66,6 @@ enum Form {
 pub(crate) struct Stepwise {
     /// The context of the open transaction.
     context: Context,
-    version: ClusterVersion,
     /// The effects of all transactions, including the open one.
     layer: Layer,
     trees: OpenTrees,
@@ -84,10 +83,9 @@ pub(crate) struct Stepwise {
 }
 
 impl Stepwise {
-    pub(crate) fn new(context: Context, version: ClusterVersion) -> Stepwise {
+    pub(crate) fn new(context: Context) -> Stepwise {
         Stepwise {
             context,
-            version,
             layer: Layer::default(),
             trees: OpenTrees::default(),
             budget: Budget::new(context.max_value_len),
@@ -143,11 +141,6 @@ impl Stepwise {
         self.layer.contains(key)
     }
 
-    /// Returns whether a transaction may be logged as records.
-    pub(crate) fn can_log_records(&self) -> bool {
-        self.version >= ClusterVersion::V7
-    }
-
     /// Makes the open transaction log its records instead of its commands.
     pub(crate) fn log_records(&mut self) {
         self.form = Form::Records;
@@ -163,13 +156,12 @@ impl Stepwise {
     }
 
     fn read(&mut self, command: &Command, overlay: &Overlay<'_>) -> Result<Reply, Fault> {
-        let mut budget =
-            if self.can_log_records() { self.budget.next_in_call() } else { Budget::new(self.context.max_value_len) };
+        let mut budget = self.budget.next_in_call();
         Ok(evaluate_within(command, overlay, self.context, &mut budget, Some(&mut self.trees))?.reply)
     }
 
     fn write(&mut self, command: &Command, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
-        let mut budget = if self.can_log_records() { self.budget.next_in_call() } else { self.budget.clone() };
+        let mut budget = self.budget.next_in_call();
         let scanned = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
         let checked = command.check_keys_up_to(budget.max_keys());
         if let Err(error) = checked.and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
@@ -182,9 +174,7 @@ impl Stepwise {
         }
         self.peak_work = self.peak_work.max(budget.spent(Limit::Work));
         self.only_deletes = self.only_deletes && command.only_deletes();
-        if !self.can_log_records() {
-            self.budget = budget;
-        } else if self.budget.add(&budget).is_err() {
+        if self.budget.add(&budget).is_err() {
             self.log_records();
         }
         self.flush = self.flush.max(command.flush());

@@ -6,7 +6,7 @@ mod fields;
 pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
 
 use super::string::{or_empty, string};
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Usage};
@@ -86,14 +86,14 @@ impl BitmapCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let each_byte = |lens: &[usize]| lens.iter().copied().fold(0, usize::saturating_add) as u64;
         let (since, keys, (usage, cost)) = match self {
-            Self::Fields { key, fields } => (V6, Keys::one(key), fields::describe(fields)),
-            Self::Field { key, field } => (V6, Keys::one(key), fields::describe(&[*field])),
+            Self::Fields { key, fields } => (Always, Keys::one(key), fields::describe(fields)),
+            Self::Field { key, field } => (Always, Keys::one(key), fields::describe(&[*field])),
             Self::Count { key, .. } | Self::Find { key, .. } | Self::InvalidRange { key, .. } => {
-                (V6, Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
+                (Always, Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
             }
             Self::Combine { destination, sources, .. } => {
                 let keys = Keys::transfer(sources, destination);
-                (V6, keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
+                (Always, keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
             }
         };
         // A string keeps its expiry when its bits change.

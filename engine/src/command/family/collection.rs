@@ -3,9 +3,7 @@
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{
-    ClusterVersion, CommandError, Form, Item, Limit, MAX_KEY_LEN, Order, Pattern, Reply, Sequence, Walk,
-};
+use crate::command::{CommandError, Form, Item, Limit, MAX_KEY_LEN, Order, Pattern, Reply, Sequence, Walk};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -126,7 +124,7 @@ pub(super) fn walk_as_redis<K: Ord>(
 impl MemberScan {
     /// The most members that the first step returns at once, whatever its limit, as Redis does.
     pub const WHOLE_LEN: u64 = 128;
-    /// From cluster version 7, it does so only if no member or value has more bytes than this.
+    /// It does so only if no member or value has more bytes than this.
     pub const WHOLE_ELEMENT_LEN: usize = 64;
 
     /// Replies with the next cursor and the matching members. These must be the first `members` entries of the tree,
@@ -161,7 +159,7 @@ impl MemberScan {
         };
         let mut next = 0;
         let mut is_whole = self.cursor == 0 && members <= MemberScan::WHOLE_LEN && is_small(tree);
-        if is_whole && members > self.limit.into() && cx.version() >= ClusterVersion::V7 {
+        if is_whole && members > self.limit.into() {
             tree.walk(cx, 0..members, Order::Ascending, |_, key, value| {
                 let member_len = key.len().saturating_sub(prefix.len() + HASH_LEN);
                 is_whole = member_len.max(value_len(value)) <= MemberScan::WHOLE_ELEMENT_LEN;

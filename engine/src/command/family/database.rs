@@ -3,7 +3,7 @@
 //! Their size says nothing about their cost, and a replica executes nothing else while one of them writes. Both the
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
-use crate::command::ClusterVersion::{V6, V7};
+use crate::command::Since::{Always, V7};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -35,7 +35,7 @@ pub enum DatabaseCommand {
     /// Reads a range in the query's order: [`Reply::Entries`].
     ReadRange(RangeQuery),
     /// Replies with an array of the keys in a range (`KEYS`). Fails beyond [`MAX_EXAMINED_KEYS`] or the limit on a
-    /// reply, and at cluster version 6 beyond one page.
+    /// reply.
     ListRange(RangeQuery),
     /// Counts the keys in a range that match the query's pattern. The query's limit is ignored.
     CountRange(RangeQuery),
@@ -72,15 +72,15 @@ impl DatabaseCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         let (since, keys, usage) = match self {
             Self::ReadRange(query) | Self::ListRange(query) | Self::CountRange(query) => {
-                (V6, Keys::Range(query), Usage::Read)
+                (Always, Keys::Range(query), Usage::Read)
             }
             Self::RankBySize(query) => (V7, Keys::Range(query), Usage::Read),
-            Self::DeleteRange(query) => (V6, Keys::Range(query), Usage::Take),
-            Self::Scan { pattern, .. } => (V6, Keys::Scan(pattern.as_ref()), Usage::Read),
-            Self::RandomKey { .. } => (V6, Keys::Scan(None), Usage::Read),
-            Self::Count => (V6, Keys::All, Usage::Read),
-            Self::Flush => (V6, Keys::Database, Usage::Delete),
-            Self::FlushAll => (V6, Keys::All, Usage::Delete),
+            Self::DeleteRange(query) => (Always, Keys::Range(query), Usage::Take),
+            Self::Scan { pattern, .. } => (Always, Keys::Scan(pattern.as_ref()), Usage::Read),
+            Self::RandomKey { .. } => (Always, Keys::Scan(None), Usage::Read),
+            Self::Count => (Always, Keys::All, Usage::Read),
+            Self::Flush => (Always, Keys::Database, Usage::Delete),
+            Self::FlushAll => (Always, Keys::All, Usage::Delete),
         };
         // These name no keys, so they have no value to give an expiry to, or to estimate a cost from.
         let cost = Cost::SMALL.at_worst(match self {
@@ -96,11 +96,7 @@ impl DatabaseCommand {
             Self::ReadRange(query) => {
                 read_range(cx, query).map(|(entries, is_truncated)| Reply::Entries { entries, is_truncated })
             }
-            Self::ListRange(query) if cx.version() >= V7 => list_range(cx, query),
-            Self::ListRange(query) => match read_range(cx, query)? {
-                (_, true) => Err(CommandError::TooLarge("too many keys match for one reply; use SCAN".into()).into()),
-                (entries, false) => Ok(Reply::Array(entries.into_iter().map(|it| Reply::Bytes(it.key)).collect())),
-            },
+            Self::ListRange(query) => list_range(cx, query),
             Self::CountRange(query) => {
                 let mut count = 0;
                 walk(cx, query, |_, _, matched| {

@@ -13,7 +13,7 @@
 
 use super::collection::reply_with;
 use super::list::{self, Side};
-use crate::command::ClusterVersion::V7;
+use crate::command::Since::V7;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{

@@ -1,6 +1,5 @@
 //! Doubles, such as scores and coordinates, and their text in Redis.
 
-use crate::command::ClusterVersion;
 use rustc_apfloat::{Float as _, Round, ieee};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -54,9 +53,14 @@ impl Double {
         }
     }
 
-    /// Returns the text that clients get: that of Redis 7.2 from cluster version 7, and of Redis 7.0 before.
-    pub fn text(self, version: ClusterVersion) -> SmallVec<[u8; 32]> {
-        if version >= ClusterVersion::V7 && self.0.is_finite() { self.shortest_text() } else { self.printf_text() }
+    /// Returns the text that clients get, which is that of Redis 7.2.
+    pub fn text(self) -> SmallVec<[u8; 32]> {
+        match self.0 {
+            f64::INFINITY => SmallVec::from_slice(b"inf"),
+            f64::NEG_INFINITY => SmallVec::from_slice(b"-inf"),
+            number if number.is_nan() => SmallVec::from_slice(b"nan"),
+            _ => self.shortest_text(),
+        }
     }
 
     /// Returns the fewest digits that identify a finite number, with an exponent where Redis uses one.
@@ -86,35 +90,6 @@ impl Double {
         text
     }
 
-    /// Returns the text that C prints for `%.17g`: 17 significant digits without trailing zeros, and with an exponent
-    /// only below 0.0001 and from 1e17.
-    fn printf_text(self) -> SmallVec<[u8; 32]> {
-        let (magnitude, mut buffer) = (self.0.abs(), itoa::Buffer::new());
-        let mut text = SmallVec::from_slice(if self.0.is_sign_negative() && !self.0.is_nan() { b"-" } else { b"" });
-        let mut write = |part: &str| text.extend_from_slice(part.as_bytes());
-        if magnitude < 1e17 && magnitude as u64 as f64 == magnitude {
-            write(buffer.format(magnitude as u64));
-        } else if (1e-4..1e17).contains(&magnitude) {
-            // The number is `significand >> shift`. It has up to 20 decimals, so the product has at most 53 + 67 bits.
-            let bits = magnitude.to_bits();
-            let (significand, shift) = (u128::from(bits % (1 << 52) + (1 << 52)), 1075 - (bits >> 52));
-            let decimals = 20 - ((significand * 10_000) >> shift).ilog10();
-            let scaled = significand * 10_u128.pow(decimals);
-            let digits = buffer.format(super::float::shift_rounding(scaled, shift as u32) as u64);
-            let (whole, fraction) = digits.split_at(digits.len().saturating_sub(decimals as usize));
-            write(if whole.is_empty() { "0" } else { whole });
-            write(&".000"[..=decimals as usize - fraction.len()]);
-            write(fraction.trim_end_matches('0'));
-        } else if let Some((digits, exponent)) = format!("{magnitude:.16e}").split_once('e') {
-            write(digits.trim_end_matches('0').trim_end_matches('.'));
-            let (sign, exponent) = exponent.strip_prefix('-').map_or(("e+", exponent), |exponent| ("e-", exponent));
-            [sign, if exponent.len() == 1 { "0" } else { "" }, exponent].into_iter().for_each(write);
-        } else {
-            write(if magnitude.is_nan() { "nan" } else { "inf" });
-        }
-        text
-    }
-
     /// Returns the most [work](crate::command::MAX_WORK) of formatting it. An exponent can require long arithmetic.
     pub(super) fn work_to_show(self) -> u64 {
         if !self.0.is_finite() || self.0 == 0.0 || (1e-4..1e17).contains(&self.0.abs()) { 64 } else { 4096 }
@@ -123,37 +98,31 @@ impl Double {
 
 #[cfg(test)]
 mod tests {
-    use super::ClusterVersion::{V6, V7};
     use super::Double;
     use proptest::prelude::{any, prop_oneof, proptest};
 
     #[test]
     fn shortest_texts_match_redis_7_2() {
         let texts = "-0 0.1 -12.5 0.000001 1e-7 0.0012345678 1.2345e-4 1234.1234567 12345.123456 1.23451234567e+4 \
-            4611686018427387904 5e+18 9223372036854776000 12345678901230000000 1.23456789011e+19 5e-324 -inf";
+            4611686018427387904 5e+18 9223372036854776000 12345678901230000000 1.23456789011e+19 5e-324 -inf inf nan";
         for text in texts.split(' ') {
-            assert_eq!(Double(text.parse().unwrap()).text(V7).escape_ascii().to_string(), text);
+            assert_eq!(Double(text.parse().unwrap()).text().escape_ascii().to_string(), text);
         }
     }
 
     #[test]
-    fn texts_match_redis_7_0() {
+    fn parsing_matches_redis() {
         for (text, shown) in [
             ("-0", "-0"),
             ("+.50", "0.5"),
-            ("0.1", "0.10000000000000001"),
             ("1E-4", "0.0001"),
-            ("1e-5", "1.0000000000000001e-05"),
-            ("4e-324", "4.9406564584124654e-324"),
-            ("1125899906842624.25", "1125899906842624.2"),
-            ("99999999999999984", "99999999999999984"),
-            ("1e17", "1e+17"),
+            ("4e-324", "5e-324"),
             ("0e999", "0"),
             ("-0x1e", "-30"),
             ("0X.8p-1", "0.25"),
             ("-Infinity", "-inf"),
         ] {
-            assert_eq!(Double::parse(text.as_bytes()).expect(text).text(V6).escape_ascii().to_string(), shown);
+            assert_eq!(Double::parse(text.as_bytes()).expect(text).text().escape_ascii().to_string(), shown);
         }
         for text in ["", " 1", "1 ", "1e", "0x", "nan", "1e309", "1e-400", "0xep-9999", "--1", "1\0"] {
             assert_eq!(Double::parse(text.as_bytes()), None, "{text}");
@@ -162,12 +131,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn text_has_17_digits_and_round_trips(number in prop_oneof![any::<f64>(), 0.0..0.002, -9.0..9.0, 0.0..1e16]) {
-            let text = Double(number).text(V6).escape_ascii().to_string();
-            let digits = |it: &str| it.split('e').next().unwrap().replace(['-', '.'], "").trim_matches('0').to_owned();
-            assert_eq!(digits(&text), digits(&format!("{number:.16e}")));
-            assert_eq!(Double::parse(text.as_bytes()), Some(Double(number)));
-            assert_eq!(Double::parse(&Double(number).text(V7)), Some(Double(number)));
+        fn text_round_trips(number in prop_oneof![any::<f64>(), 0.0..0.002, -9.0..9.0, 0.0..1e16]) {
+            assert_eq!(Double::parse(&Double(number).text()), Some(Double(number)));
         }
     }
 }

@@ -120,7 +120,7 @@ impl fmt::Display for Float {
 }
 
 /// Returns `number >> shift`, rounded to the nearest integer. The shift must not be 0.
-pub(super) fn shift_rounding(number: u128, shift: u32) -> u128 {
+fn shift_rounding(number: u128, shift: u32) -> u128 {
     // Adding just under a half, or a half if the quotient is odd, rounds ties to even.
     (number + (1 << (shift - 1)) - 1 + (number >> shift & 1)) >> shift
 }

@@ -7,7 +7,7 @@ pub use grid::{Area, Point};
 
 use super::collection::pay_for_sort;
 use super::sorted_set::{Computed, Edge, Selection, SortedSet};
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{CommandError, Description, Double, Float, Form, Item, Keys, Limit, Order, Reply, Sequence};
@@ -87,13 +87,13 @@ impl GeoCommand {
         let source = std::slice::from_ref(&self.key);
         let (since, keys, cost) = match &self.operation {
             GeoOperation::Positions(members) | GeoOperation::Hashes(members) => {
-                (V6, Keys::Listed(source), Cost { work: WORK_PER_POINT * members.len() as u64, ..Cost::SMALL })
+                (Always, Keys::Listed(source), Cost { work: WORK_PER_POINT * members.len() as u64, ..Cost::SMALL })
             }
-            GeoOperation::Distance { .. } => (V6, Keys::Listed(source), Cost::SMALL),
+            GeoOperation::Distance { .. } => (Always, Keys::Listed(source), Cost::SMALL),
             GeoOperation::Search(search) => match &search.output {
-                SearchOutput::Reply { .. } => (V6, Keys::Listed(source), Cost::returns(search.max_found())),
+                SearchOutput::Reply { .. } => (Always, Keys::Listed(source), Cost::returns(search.max_found())),
                 SearchOutput::Store { destination, .. } => {
-                    (V6, Keys::transfer(source, destination), Cost::copies(search.max_found()))
+                    (Always, Keys::transfer(source, destination), Cost::copies(search.max_found()))
                 }
             },
         };

@@ -4,7 +4,7 @@
 //! varint, and then the field's value. The tree's metadata is the last position given out.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::encoding::shared;
 use crate::command::encoding::varint;
@@ -77,19 +77,19 @@ impl HashCommand {
     pub(super) fn describe(&self) -> Description<'_> {
         use HashOperation as Op;
         let (since, usage, cost) = match &self.operation {
-            Op::Set { entries, .. } => (V6, Usage::Write, Cost::changes(entries.len() as u64)),
-            Op::Create { .. } => (V6, Usage::Write, Cost::SMALL),
-            Op::Delete { fields } => (V6, Usage::Delete, Cost::changes(fields.len() as u64)),
-            Op::Increment { .. } => (V6, Usage::Update, Cost::SMALL),
+            Op::Set { entries, .. } => (Always, Usage::Write, Cost::changes(entries.len() as u64)),
+            Op::Create { .. } => (Always, Usage::Write, Cost::SMALL),
+            Op::Delete { fields } => (Always, Usage::Delete, Cost::changes(fields.len() as u64)),
+            Op::Increment { .. } => (Always, Usage::Update, Cost::SMALL),
             Op::IncrementFloat { by, .. } => {
-                (V6, Usage::Update, Cost { work: Float::work_to_parse(by), ..Cost::SMALL })
+                (Always, Usage::Update, Cost { work: Float::work_to_parse(by), ..Cost::SMALL })
             }
-            Op::Get { .. } => (V6, Usage::Read, Cost::returns(1)),
-            Op::GetMany { fields } => (V6, Usage::Read, Cost::returns(fields.len() as u64)),
-            Op::GetAll(_) => (V6, Usage::Read, Cost::returns(u64::MAX)),
-            Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (V6, Usage::Inspect, Cost::SMALL),
-            Op::Random { sample, .. } => (V6, Usage::Read, sample.cost()),
-            Op::Scan(scan) => (V6, Usage::Read, Cost::returns(scan.limit.into())),
+            Op::Get { .. } => (Always, Usage::Read, Cost::returns(1)),
+            Op::GetMany { fields } => (Always, Usage::Read, Cost::returns(fields.len() as u64)),
+            Op::GetAll(_) => (Always, Usage::Read, Cost::returns(u64::MAX)),
+            Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Op::Random { sample, .. } => (Always, Usage::Read, sample.cost()),
+            Op::Scan(scan) => (Always, Usage::Read, Cost::returns(scan.limit.into())),
         };
         Description { since, keys: Keys::one(&self.key), usage, sets_expiry: false, cost }
     }

@@ -4,7 +4,7 @@ mod sketch;
 
 pub use sketch::register_of;
 
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{Description, EventClass, Keys, Limit, Reply, Usage};
@@ -36,11 +36,13 @@ impl HyperLogLogCommand {
         let work: fn(&[usize]) -> u64 = |lens| lens.iter().map(|len| WORK_PER_BYTE * MAX_LEN.min(*len) as u64).sum();
         let merging = |cost| Cost { work_on_values: Some(work), ..cost };
         let (since, keys, usage, cost) = match self {
-            Self::Add { key, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES),
+            Self::Add { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::REWRITES),
             Self::Merge { keys } if !keys.is_empty() => {
-                (V6, Keys::transfer(keys, &keys[0]), Usage::Read, merging(Cost::REWRITES))
+                (Always, Keys::transfer(keys, &keys[0]), Usage::Read, merging(Cost::REWRITES))
             }
-            Self::Count { keys } | Self::Merge { keys } => (V6, Keys::Listed(keys), Usage::Read, merging(Cost::SMALL)),
+            Self::Count { keys } | Self::Merge { keys } => {
+                (Always, Keys::Listed(keys), Usage::Read, merging(Cost::SMALL))
+            }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }

@@ -1,7 +1,7 @@
 //! Commands on named keys of any type: deleting, expiring, renaming, copying and inspecting them.
 
 use super::preview;
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::{OrphanPart, Tree, reap};
@@ -101,25 +101,29 @@ impl KeyspaceCommand {
             database,
         };
         let (since, keys, usage, cost, sets_expiry) = match self {
-            Self::Delete { keys } | Self::Sweep { keys } => (V6, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
-            Self::DeleteIf { key, .. } => (V6, Keys::one(key), Usage::Take, Cost::SMALL, false),
-            Self::Read { keys, .. } => {
-                (V6, Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false)
+            Self::Delete { keys } | Self::Sweep { keys } => {
+                (Always, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false)
             }
-            Self::Exists { keys } => (V6, Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
-            Self::TimeToLive { key, .. } => (V6, Keys::one(key), Usage::Read, Cost::SMALL, false),
-            Self::SetExpiry { key, expiry, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time()),
+            Self::DeleteIf { key, .. } => (Always, Keys::one(key), Usage::Take, Cost::SMALL, false),
+            Self::Read { keys, .. } => {
+                (Always, Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false)
+            }
+            Self::Exists { keys } => (Always, Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
+            Self::TimeToLive { key, .. } => (Always, Keys::one(key), Usage::Read, Cost::SMALL, false),
+            Self::SetExpiry { key, expiry, .. } => {
+                (Always, Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time())
+            }
             Self::Rename { source, destination, .. } => {
-                (V6, transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
+                (Always, transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
             }
             Self::Copy { source, destination, database, .. } => {
-                (V6, transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
+                (Always, transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
             }
             Self::Move { key, database } => {
-                (V6, transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false)
+                (Always, transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false)
             }
-            Self::Inspect { key, .. } => (V6, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
-            Self::Reap { parts } => (V6, Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
+            Self::Inspect { key, .. } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::Reap { parts } => (Always, Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
         };
         Description { since, keys, usage, sets_expiry, cost }
     }
@@ -289,9 +293,7 @@ fn encoding(cx: &mut Evaluation<'_>, key: &Bytes, stored: Stored<'_>) -> Evaluat
         ValueType::String => "raw",
         ValueType::Set if is_compact(512) && super::set::has_only_integers(cx, key)? => "intset",
         ValueType::Hash | ValueType::SortedSet if is_compact(128) => "listpack",
-        ValueType::List | ValueType::Set if cx.version() >= crate::command::ClusterVersion::V7 && is_compact(128) => {
-            "listpack"
-        }
+        ValueType::List | ValueType::Set if is_compact(128) => "listpack",
         ValueType::List => "quicklist",
         ValueType::Set | ValueType::Hash => "hashtable",
         ValueType::SortedSet => "skiplist",

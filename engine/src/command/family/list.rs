@@ -1,7 +1,7 @@
 //! Commands on lists. An entry's key is empty and its value is the element, so entries are found only by rank.
 
 use super::collection::{Indexes, reply_with};
-use crate::command::ClusterVersion::{self, V6};
+use crate::command::Since::{self, Always};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -85,11 +85,11 @@ impl ListCommand {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::PopFirst { keys, count, .. } => {
-                (Keys::Listed(keys), (V6, Usage::Take, Cost::returns(count.unwrap_or(1))))
+                (Keys::Listed(keys), (Always, Usage::Take, Cost::returns(count.unwrap_or(1))))
             }
             Self::Move { source, destination, .. } => {
                 let cost = Cost { returns_values: true, ..Cost::copies(1) };
-                (Keys::transfer(std::slice::from_ref(source), destination), (V6, Usage::Take, cost))
+                (Keys::transfer(std::slice::from_ref(source), destination), (Always, Usage::Take, cost))
             }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
@@ -148,21 +148,21 @@ impl ListOperation {
         }
     }
 
-    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, Cost) {
         match self {
-            Self::Push { .. } | Self::Set { .. } => (V6, Usage::Write, Cost::SMALL),
-            Self::Pop { count, .. } => (V6, Usage::Take, Cost::returns(count.unwrap_or(1))),
-            Self::Insert { .. } => (V6, Usage::Write, Cost::examines(u64::MAX)),
+            Self::Push { .. } | Self::Set { .. } => (Always, Usage::Write, Cost::SMALL),
+            Self::Pop { count, .. } => (Always, Usage::Take, Cost::returns(count.unwrap_or(1))),
+            Self::Insert { .. } => (Always, Usage::Write, Cost::examines(u64::MAX)),
             Self::Remove { count, .. } => {
                 let most = if *count == 0 { u64::MAX } else { count.unsigned_abs() };
-                (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(most)))
+                (Always, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(most)))
             }
             // An element can be trimmed only once, so pushing it has paid for that.
-            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
-            Self::Get { .. } => (V6, Usage::Read, Cost::returns(1)),
-            Self::Range(indexes) => (V6, Usage::Read, Cost::returns(indexes.max_len())),
-            Self::Find { max_len, .. } => (V6, Usage::Read, Cost::examines(*max_len)),
-            Self::Length => (V6, Usage::Inspect, Cost::SMALL),
+            Self::Trim(_) => (Always, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
+            Self::Get { .. } => (Always, Usage::Read, Cost::returns(1)),
+            Self::Range(indexes) => (Always, Usage::Read, Cost::returns(indexes.max_len())),
+            Self::Find { max_len, .. } => (Always, Usage::Read, Cost::examines(*max_len)),
+            Self::Length => (Always, Usage::Inspect, Cost::SMALL),
         }
     }
 

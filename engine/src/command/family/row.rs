@@ -3,7 +3,7 @@
 
 use super::hash::{Hash, HashOperation};
 use super::preview;
-use crate::command::ClusterVersion::V7;
+use crate::command::Since::V7;
 use crate::command::description::Cost;
 use crate::command::encoding::shared;
 use crate::command::evaluation::missing::TryEach;

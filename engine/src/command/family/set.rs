@@ -2,7 +2,7 @@
 //! order, which makes combining them a matter of merging.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
-use crate::command::ClusterVersion::{self, V6};
+use crate::command::Since::{self, Always};
 use crate::command::description::Cost;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::view::parse_integer;
@@ -70,13 +70,13 @@ impl SetCommand {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Move { source, destination, .. } => {
-                (Keys::transfer(std::slice::from_ref(source), destination), (V6, Usage::Take, Cost::SMALL))
+                (Keys::transfer(std::slice::from_ref(source), destination), (Always, Usage::Take, Cost::SMALL))
             }
             Self::Combine { sources, destination: Some(destination), .. } => {
-                (Keys::transfer(sources, destination), (V6, Usage::Read, Cost::copies(u64::MAX)))
+                (Keys::transfer(sources, destination), (Always, Usage::Read, Cost::copies(u64::MAX)))
             }
-            Self::Combine { sources, .. } => (Keys::Listed(sources), (V6, Usage::Read, Cost::returns(u64::MAX))),
-            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::examines(u64::MAX))),
+            Self::Combine { sources, .. } => (Keys::Listed(sources), (Always, Usage::Read, Cost::returns(u64::MAX))),
+            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::examines(u64::MAX))),
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
@@ -138,16 +138,18 @@ impl SetOperation {
         }
     }
 
-    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, Cost) {
         match self {
-            Self::Add(members) => (V6, Usage::Write, Cost::changes(members.len() as u64)),
-            Self::Remove(members) => (V6, Usage::Delete, Cost::changes(members.len() as u64)),
-            Self::Pop(sample) => (V6, Usage::Take, Cost { returns_values: true, ..Cost::changes(sample.max_len()) }),
-            Self::Contains(_) | Self::Length => (V6, Usage::Inspect, Cost::SMALL),
-            Self::ContainsEach(members) => (V6, Usage::Read, Cost::examines(members.len() as u64)),
-            Self::Members => (V6, Usage::Read, Cost::returns(u64::MAX)),
-            Self::Random(sample) => (V6, Usage::Read, sample.cost()),
-            Self::Scan(scan) => (V6, Usage::Read, Cost::returns(scan.limit.into())),
+            Self::Add(members) => (Always, Usage::Write, Cost::changes(members.len() as u64)),
+            Self::Remove(members) => (Always, Usage::Delete, Cost::changes(members.len() as u64)),
+            Self::Pop(sample) => {
+                (Always, Usage::Take, Cost { returns_values: true, ..Cost::changes(sample.max_len()) })
+            }
+            Self::Contains(_) | Self::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Self::ContainsEach(members) => (Always, Usage::Read, Cost::examines(members.len() as u64)),
+            Self::Members => (Always, Usage::Read, Cost::returns(u64::MAX)),
+            Self::Random(sample) => (Always, Usage::Read, sample.cost()),
+            Self::Scan(scan) => (Always, Usage::Read, Cost::returns(scan.limit.into())),
         }
     }
 

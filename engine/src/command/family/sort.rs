@@ -4,7 +4,7 @@ use super::collection::{member_of, pay_for_sort, walk_as_redis};
 use super::hash::Hash;
 use super::set::numeric_order;
 use super::sorted_set::{Page, SortedSet};
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -104,7 +104,7 @@ impl SortCommand {
         if is_indirect || self.get.len() > 1 {
             cost.worst_case = WorstCase::Unbounded;
         }
-        Description { since: V6, keys, usage: Usage::Read, sets_expiry: false, cost }
+        Description { since: Always, keys, usage: Usage::Read, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

@@ -16,7 +16,7 @@ pub(super) use stored::SortedSet;
 
 use super::collection::{Indexes, MemberScan, Sample};
 use super::set::SetOperator;
-use crate::command::ClusterVersion::{self, V6, V7};
+use crate::command::Since::{self, Always, V7};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::missing::TryEach;
@@ -184,8 +184,8 @@ impl SortedSetCommand {
                 (Keys::Listed(keys), SortedSetOperation::Pop { order: *order, count: *count }.describe())
             }
             Self::Combine { sources, output, .. } => output.describe(sources, u64::MAX),
-            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::examines(u64::MAX))),
-            Self::Reject { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::SMALL)),
+            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::examines(u64::MAX))),
+            Self::Reject { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL)),
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
@@ -250,12 +250,14 @@ impl SortedSetCommand {
 }
 
 impl Output {
-    fn describe<'a>(&'a self, sources: &'a [Bytes], members: u64) -> (Keys<'a>, (ClusterVersion, Usage, Cost)) {
+    fn describe<'a>(&'a self, sources: &'a [Bytes], members: u64) -> (Keys<'a>, (Since, Usage, Cost)) {
         match self {
             Output::Store(destination) => {
-                (Keys::transfer(sources, destination), (V6, Usage::Read, Cost::copies(members)))
+                (Keys::transfer(sources, destination), (Always, Usage::Read, Cost::copies(members)))
             }
-            Output::Members | Output::WithScores => (Keys::Listed(sources), (V6, Usage::Read, Cost::returns(members))),
+            Output::Members | Output::WithScores => {
+                (Keys::Listed(sources), (Always, Usage::Read, Cost::returns(members)))
+            }
         }
     }
 }
@@ -275,22 +277,22 @@ impl SortedSetOperation {
         }
     }
 
-    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, Cost) {
         match self {
-            Self::Add { entries, .. } => (V6, Usage::Write, Cost::changes(entries.len() as u64)),
-            Self::Increment { .. } => (V6, Usage::Update, Cost::SMALL),
-            Self::Remove(members) => (V6, Usage::Delete, Cost::changes(members.len() as u64)),
+            Self::Add { entries, .. } => (Always, Usage::Write, Cost::changes(entries.len() as u64)),
+            Self::Increment { .. } => (Always, Usage::Update, Cost::SMALL),
+            Self::Remove(members) => (Always, Usage::Delete, Cost::changes(members.len() as u64)),
             // A member can be removed only once, so adding it has paid for that.
-            Self::RemoveRange(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::RewritesNodes(u64::MAX))),
+            Self::RemoveRange(_) => (Always, Usage::Delete, Cost::SMALL.at_worst(WorstCase::RewritesNodes(u64::MAX))),
             Self::Pop { count, .. } => {
-                (V6, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
+                (Always, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
             }
-            Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (V6, Usage::Read, Cost::SMALL),
+            Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (Always, Usage::Read, Cost::SMALL),
             Self::RankWithScore { .. } => (V7, Usage::Read, Cost::SMALL),
-            Self::Scores(members) => (V6, Usage::Read, Cost::examines(members.len() as u64)),
-            Self::Length => (V6, Usage::Inspect, Cost::SMALL),
-            Self::Random { sample, .. } => (V6, Usage::Read, sample.cost()),
-            Self::Scan(scan) => (V6, Usage::Read, Cost::returns(scan.limit.into())),
+            Self::Scores(members) => (Always, Usage::Read, Cost::examines(members.len() as u64)),
+            Self::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Self::Random { sample, .. } => (Always, Usage::Read, sample.cost()),
+            Self::Scan(scan) => (Always, Usage::Read, Cost::returns(scan.limit.into())),
         }
     }
 

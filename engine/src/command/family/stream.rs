@@ -3,7 +3,7 @@
 //! | key | value |
 //! | --- | --- |
 //! | 0, group's name | its number, last delivered id and count of entries read |
-//! | 1, group's number, 0, consumer's name | its number, when it was last seen, and (from version 7) last active |
+//! | 1, group's number, 0, consumer's name | its number, when it was last seen, and when it was last active |
 //! | 1, group's number, 1, id | a pending entry: its consumer's name, and the time and count of its deliveries |
 //! | 1, group's number, 2, consumer's number, id | nothing: this indexes the pending entries by consumer |
 //! | 2, id | an entry: its number of fields, then each field and value with its length |
@@ -20,7 +20,7 @@ mod info;
 
 pub use id::{Interval, StreamId};
 
-use crate::command::ClusterVersion::{self, V6, V7};
+use crate::command::Since::{self, Always, V7};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::missing::TryEach;
@@ -124,7 +124,7 @@ pub struct Trim {
     /// The entries that stay.
     pub keep: Keep,
     /// Makes it approximate: it removes at most this many, and either all entries or a multiple of [`Trim::STEP`].
-    /// From cluster version 7, it also removes the rest once that has [`Trim::STEP_BYTES`].
+    /// It also removes the rest once that has [`Trim::STEP_BYTES`].
     pub limit: Option<u64>,
 }
 
@@ -204,10 +204,12 @@ impl StreamCommand {
                 let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
                 let worst_case =
                     reader.as_ref().map_or(WorstCase::None, |it| WorstCase::adds_pending(*count, &it.consumer));
-                (Keys::Listed(keys), (V6, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
+                (Keys::Listed(keys), (Always, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
             }
             Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (V7, Usage::Read, Cost::SMALL)),
-            Self::LastIds { keys } | Self::Probe { keys, .. } => (Keys::Listed(keys), (V6, Usage::Read, Cost::SMALL)),
+            Self::LastIds { keys } | Self::Probe { keys, .. } => {
+                (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL))
+            }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
@@ -231,18 +233,18 @@ impl StreamCommand {
 }
 
 impl StreamOperation {
-    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, Cost) {
         match self {
             // An entry can be trimmed only once, so adding it has paid for that.
-            Self::Add { trim: Some(_), .. } => (V6, Usage::Write, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
-            Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => (V6, Usage::Write, Cost::SMALL),
-            Self::Trim(_) => (V6, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
-            Self::Delete(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
-            Self::Length => (V6, Usage::Inspect, Cost::SMALL),
-            Self::Range { ids, .. } if ids.first >= ids.last => (V6, Usage::Read, Cost::returns(1)),
-            Self::Range { count, .. } | Self::Info(Ok(Some(count))) => (V6, Usage::Read, Cost::returns(*count)),
-            Self::Info(_) => (V6, Usage::Read, Cost::returns(2)),
-            Self::Groups => (V6, Usage::Read, Cost::examines(64)),
+            Self::Add { trim: Some(_), .. } => (Always, Usage::Write, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
+            Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => (Always, Usage::Write, Cost::SMALL),
+            Self::Trim(_) => (Always, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
+            Self::Delete(ids) => (Always, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Self::Range { ids, .. } if ids.first >= ids.last => (Always, Usage::Read, Cost::returns(1)),
+            Self::Range { count, .. } | Self::Info(Ok(Some(count))) => (Always, Usage::Read, Cost::returns(*count)),
+            Self::Info(_) => (Always, Usage::Read, Cost::returns(2)),
+            Self::Groups => (Always, Usage::Read, Cost::examines(64)),
             Self::Group { operation, .. } => operation.describe(),
         }
     }
@@ -288,26 +290,26 @@ impl StreamOperation {
 }
 
 impl GroupOperation {
-    fn describe(&self) -> (ClusterVersion, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, Cost) {
         match self {
-            Self::SetId(_) | Self::CreateConsumer(_) => (V6, Usage::Write, Cost::SMALL),
+            Self::SetId(_) | Self::CreateConsumer(_) => (Always, Usage::Write, Cost::SMALL),
             Self::Destroy | Self::DeleteConsumer(_) => {
-                (V6, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(u64::MAX)))
+                (Always, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(u64::MAX)))
             }
-            Self::Acknowledge(ids) => (V6, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::Acknowledge(ids) => (Always, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
             Self::Claim(claim) => {
                 let count = claim.as_ref().map_or(0, |(_, ids, _)| ids.len() as u64);
                 let worst_case =
                     claim.as_ref().map_or(WorstCase::None, |(it, ..)| WorstCase::adds_pending(count, &it.consumer));
-                (V6, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(count) })
+                (Always, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(count) })
             }
             Self::AutoClaim { count, claim, .. } => {
                 let worst_case = WorstCase::adds_pending(*count, &claim.consumer);
-                (V6, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(*count) })
+                (Always, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(*count) })
             }
-            Self::PendingSummary | Self::Consumers => (V6, Usage::Read, Cost::examines(64)),
-            Self::Pending { count, min_idle_ms: 0, .. } => (V6, Usage::Read, Cost::examines(*count)),
-            Self::Pending { .. } => (V6, Usage::Read, Cost::examines(u64::MAX)),
+            Self::PendingSummary | Self::Consumers => (Always, Usage::Read, Cost::examines(64)),
+            Self::Pending { count, min_idle_ms: 0, .. } => (Always, Usage::Read, Cost::examines(*count)),
+            Self::Pending { .. } => (Always, Usage::Read, Cost::examines(u64::MAX)),
         }
     }
 

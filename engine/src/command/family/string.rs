@@ -5,7 +5,7 @@ mod subsequence;
 pub use subsequence::SubsequenceOutput;
 
 use super::keyspace::{ExpiryRule, set_expiry};
-use crate::command::ClusterVersion::V6;
+use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::encoding::shared;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -142,7 +142,7 @@ impl StringCommand {
                     false => Usage::Write,
                 };
                 (
-                    V6,
+                    Always,
                     Keys::one(&put.key),
                     usage,
                     Cost { returns_values: put.return_previous, ..Cost::SMALL },
@@ -151,28 +151,34 @@ impl StringCommand {
             }
             Self::PutMany { entries, only_if_none_exists } => {
                 let usage = if *only_if_none_exists { Usage::Write } else { Usage::Overwrite };
-                (V6, Keys::Entries(entries), usage, Cost::SMALL, false)
+                (Always, Keys::Entries(entries), usage, Cost::SMALL, false)
             }
-            Self::Read { key } | Self::ReadPart { key, .. } => (V6, Keys::one(key), Usage::Read, Cost::RETURNS, false),
-            Self::ReadMany { keys } => (V6, Keys::Listed(keys), Usage::Read, Cost::RETURNS, false),
-            Self::ReadAndDelete { key } => (V6, Keys::one(key), Usage::Take, Cost::RETURNS, false),
-            Self::ReadAndExpire { key, expiry } => {
-                (V6, Keys::one(key), Usage::Update, Cost { returns_values: true, ..Cost::REWRITES }, expiry.is_time())
+            Self::Read { key } | Self::ReadPart { key, .. } => {
+                (Always, Keys::one(key), Usage::Read, Cost::RETURNS, false)
             }
-            Self::Length { key } => (V6, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::ReadMany { keys } => (Always, Keys::Listed(keys), Usage::Read, Cost::RETURNS, false),
+            Self::ReadAndDelete { key } => (Always, Keys::one(key), Usage::Take, Cost::RETURNS, false),
+            Self::ReadAndExpire { key, expiry } => (
+                Always,
+                Keys::one(key),
+                Usage::Update,
+                Cost { returns_values: true, ..Cost::REWRITES },
+                expiry.is_time(),
+            ),
+            Self::Length { key } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
             Self::WritePart { key, offset, .. } => {
-                (V6, Keys::one(key), Usage::Write, Cost { rewrites: Some(*offset), ..Cost::SMALL }, false)
+                (Always, Keys::one(key), Usage::Write, Cost { rewrites: Some(*offset), ..Cost::SMALL }, false)
             }
-            Self::Append { key, .. } => (V6, Keys::one(key), Usage::Write, Cost::REWRITES, false),
-            Self::Increment { key, .. } => (V6, Keys::one(key), Usage::Update, Cost::SMALL, false),
+            Self::Append { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::REWRITES, false),
+            Self::Increment { key, .. } => (Always, Keys::one(key), Usage::Update, Cost::SMALL, false),
             Self::IncrementFloat { key, by } => {
                 let work_on_values: fn(&[usize]) -> u64 = |lens| Float::work_of_digits(lens[0]);
                 let cost =
                     Cost { work: Float::work_to_parse(by), work_on_values: Some(work_on_values), ..Cost::RETURNS };
-                (V6, Keys::one(key), Usage::Update, cost, false)
+                (Always, Keys::one(key), Usage::Update, cost, false)
             }
             Self::Subsequence { keys, .. } => (
-                V6,
+                Always,
                 Keys::Listed(keys),
                 Usage::Read,
                 Cost { work_on_values: Some(subsequence::work), ..Cost::SMALL },

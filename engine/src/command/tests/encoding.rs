@@ -16,7 +16,8 @@ use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
     Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
     Flush, Guard, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition,
-    Publish, Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, StringCommand, Transaction, TreeId, Unmet,
+    Publish, Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, Since, StringCommand, Transaction, TreeId,
+    Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -222,14 +223,15 @@ fn golden_path(version: ClusterVersion) -> PathBuf {
 #[test]
 fn commands_of_released_versions_are_exactly_those_of_their_releases() {
     let parse = |line: &str| line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
-    for version in [ClusterVersion::V6, ClusterVersion::V7] {
-        let golden = fs::read_to_string(golden_path(version)).unwrap();
-        let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
-        for command in samples() {
-            assert_eq!(command.since() <= version, released.contains(&encode(&command)), "{command:?}");
-        }
-        assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
+    let version = ClusterVersion::V7;
+    let golden = fs::read_to_string(golden_path(version)).unwrap();
+    let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
+    for command in samples() {
+        assert_eq!(version.allow(command.since()).is_ok(), released.contains(&encode(&command)), "{command:?}");
     }
+    assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
+    let older = samples().iter().filter(|command| command.since() == Since::Always).count();
+    assert_eq!(older, 158, "the marks of released payloads are frozen");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
-    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand, MAX_EFFECTS,
+    ClusterVersion, Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand, MAX_EFFECTS,
     MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, Reply, Settings, Stored,
     Transaction, View, Walk, evaluate,
 };
@@ -183,8 +183,8 @@ fn listing_is_bounded_by_count() {
 }
 
 #[test]
-fn only_a_long_removal_at_version_7_may_exceed_the_standard_work() {
-    let mut session = Session { state: MapState::at(ClusterVersion::V6), ..Session::new() };
+fn only_a_long_removal_may_exceed_the_standard_work() {
+    let mut session = Session::new();
     let on_list = |operation| Command::from(ListCommand::One { key: "list".into(), operation });
     session.run(on_list(ListOperation::Push {
         side: Side::Right,
@@ -197,7 +197,5 @@ fn only_a_long_removal_at_version_7_may_exceed_the_standard_work() {
         let trim = on_list(ListOperation::Trim(Indexes { start, stop: -1 }));
         !evaluate_within(&trim, &session.state, session.context, &mut budget, None).unwrap().reply.is_failure()
     };
-    assert!(!trims(&session, 1500));
-    session.run(Action::Finalize(ClusterVersion::V7));
     assert!(trims(&session, 1500) && !trims(&session, 500));
 }

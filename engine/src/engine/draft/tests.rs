@@ -3,8 +3,8 @@
 use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError};
 use crate::command::{
-    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY,
-    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, Settings, StringCommand, Transaction,
+    Action, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND,
+    Publish, Put, PutMode, Reply, StringCommand,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -16,7 +16,6 @@ use bytes::Bytes;
 use proptest::proptest;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 const MAX_SIZE: usize = 32 << 20;
 
@@ -92,23 +91,6 @@ fn guard_fails_at_any_other_revision_or_time() {
     assert_eq!(engine.store().key_count(), 1);
 }
 
-/// A transaction that fails only when it executes would invalidate the later ones of its round (L2).
-#[test]
-fn draft_stops_exactly_where_execution_would_at_version_6() {
-    let engine = open(1 << 20);
-    engine.store().set_settings(Settings::at(ClusterVersion::V6));
-    let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
-    for (command, instance) in [(put("key", "x"), 1), (rewrite, 2)] {
-        let mut draft = begin(&engine, instance, 1000);
-        let (context, count) = (draft.context(), (0..).take_while(|_| draft.evaluate(&command).is_ok()).count());
-        assert!((200..=MAX_KEYS_PER_COMMAND).contains(&count), "{count}");
-        let guard = Guard { revision: context.revision, now_ms: context.now_ms };
-        let repeated = |count| Command::from(Transaction::guarded(guard, vec![command.clone(); count]));
-        assert!(matches!(engine.store().execute(&repeated(count + 1), context).unwrap(), Reply::Failed(_)));
-        execute(&engine, (context, repeated(count)));
-    }
-}
-
 #[test]
 fn transaction_fits_its_maximum_size() {
     let engine = open(1000);
@@ -169,24 +151,6 @@ fn stored_bytes_are_bounded() {
     assert!(
         matches!(draft.pin_script(id(116), &source), Err(DraftError::OverLimit(text)) if text.contains("SCRIPT FLUSH"))
     );
-}
-
-#[test]
-fn write_flag_is_set_only_during_a_write() {
-    let engine = open(1 << 10);
-    let mut draft = begin(&engine, 1, 1);
-    let flag = Arc::clone(draft.write_flag());
-    let observer = std::thread::spawn(move || {
-        while Arc::strong_count(&flag) > 1 && !flag.load(Ordering::Relaxed) {
-            std::thread::yield_now();
-        }
-    });
-    let write = Put::new(PutMode::Update, "missing", "").into();
-    assert!((0..100_000_000).any(|_| {
-        draft.evaluate(&write).unwrap();
-        assert!(!draft.write_flag().load(Ordering::Relaxed));
-        observer.is_finished()
-    }));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use super::{Checked, Execution, fail, matches};
 use crate::command::family::collection::{Indexes, MemberScan, Sample, member_hash};
-use crate::command::{ClusterVersion, CommandError, Form, Item, Reply, Sequence};
+use crate::command::{CommandError, Form, Item, Reply, Sequence};
 use crate::key::ValueType;
 use crate::testing::state::Record;
 use bytes::Bytes;
@@ -67,14 +67,13 @@ pub(super) fn choose<T: Clone>(members: &[(Bytes, T)], sample: Sample) -> Vec<(B
 }
 
 /// Replies to a scan step. `members` is in the order of a complete reply, and has what follows each member in it.
-pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], scan: &MemberScan, version: ClusterVersion) -> Checked {
+pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], scan: &MemberScan) -> Checked {
     if let Some(error) = scan.error.as_ref().filter(|_| !members.is_empty()) {
         return fail(error);
     }
     let (mut page, mut next) = (members.to_vec(), 0);
     let mut elements = members.iter().flat_map(|(member, value)| [member].into_iter().chain(value));
-    let has_long =
-        version >= ClusterVersion::V7 && elements.any(|element| element.len() > MemberScan::WHOLE_ELEMENT_LEN);
+    let has_long = elements.any(|element| element.len() > MemberScan::WHOLE_ELEMENT_LEN);
     if scan.cursor != 0
         || has_long && members.len() > scan.limit as usize
         || members.len() as u64 > MemberScan::WHOLE_LEN

@@ -63,11 +63,7 @@ impl Execution<'_> {
             Op::Length => Reply::Integer(hash.len() as i64),
             Op::Random { sample, with_values: true } => sample.reply(both(Form::Pairs, &choose(&hash, *sample))),
             Op::Random { sample, with_values: false } => sample.reply(fields(&choose(&hash, *sample))),
-            Op::Scan(step) => scan(
-                &Vec::from_iter(hash.into_iter().map(|(field, value)| (field, Some(value)))),
-                step,
-                self.model.settings().version,
-            )?,
+            Op::Scan(step) => scan(&Vec::from_iter(hash.into_iter().map(|(field, value)| (field, Some(value)))), step)?,
         })
     }
 

@@ -86,7 +86,7 @@ impl Execution<'_> {
             Op::Members => sequence(Form::Set, &all).into(),
             Op::Length => Reply::Integer(set.len() as i64),
             Op::Random(sample) => sample.reply(sequence(Form::Array, &choose(&all, *sample))),
-            Op::Scan(step) => scan(&all, step, self.model.settings().version)?,
+            Op::Scan(step) => scan(&all, step)?,
         };
         if set.len() != all.len() {
             self.save(key, ValueType::Set, set.len(), &set);

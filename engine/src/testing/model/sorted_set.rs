@@ -211,14 +211,8 @@ impl Execution<'_> {
                 sample.reply(sequence(&choose(&listed(&set, Order::Descending), *sample), *with_scores))
             }
             Op::Scan(step) => {
-                let shown = |(member, score)| {
-                    (member, Some(Bytes::copy_from_slice(&Double(score).text(self.model.settings.version))))
-                };
-                scan(
-                    &Vec::from_iter(listed(&set, Order::Ascending).into_iter().map(shown)),
-                    step,
-                    self.model.settings().version,
-                )?
+                let shown = |(member, score)| (member, Some(Bytes::copy_from_slice(&Double(score).text())));
+                scan(&Vec::from_iter(listed(&set, Order::Ascending).into_iter().map(shown)), step)?
             }
         };
         if changes > 0 || set != before {

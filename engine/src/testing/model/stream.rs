@@ -5,7 +5,7 @@ use crate::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
     StreamOperation as Op, Trim,
 };
-use crate::command::{ClusterVersion, CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
+use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,9 +22,6 @@ struct Stream {
     last: Id,
     max_deleted: Id,
     added: u64,
-    /// Whether the command runs at cluster version 6.
-    #[serde(skip)]
-    is_v6: bool,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -96,8 +93,7 @@ fn no_group<T>(template: &str, key: &[u8], group: &[u8]) -> Checked<T> {
 
 impl Execution<'_> {
     pub(super) fn streams(&mut self, command: &StreamCommand) -> Checked {
-        let is_v6 = self.model.settings.version == ClusterVersion::V6;
-        let load = |key: &Bytes| self.load::<Stream>(key, ValueType::Stream).map(|stream| Stream { is_v6, ..stream });
+        let load = |key: &Bytes| self.load::<Stream>(key, ValueType::Stream);
         let mut copies = BTreeMap::new();
         let reply = match command {
             StreamCommand::One { key, operation } => copies.entry(key).or_insert(load(key)?).execute(
@@ -105,7 +101,6 @@ impl Execution<'_> {
                 self.get(key).is_some(),
                 operation,
                 self.context,
-                self.model.settings().version,
             )?,
             StreamCommand::Read { keys, after, count, reader } => {
                 let mut found = Vec::new();
@@ -132,14 +127,10 @@ impl Execution<'_> {
             }
             StreamCommand::Probe { keys, group } => {
                 let counts = keys.iter().map(|key| {
-                    if is_v6 && self.get(key).and(load(key).ok()).is_none() {
-                        return Err(CommandError::StreamGone);
-                    }
                     let stream = load(key)?;
                     match stream.groups.get(group) {
                         Some(group) => Ok(len(stream.after(group.last, u64::MAX).unwrap_or_default())),
-                        None if !is_v6 => no_group(NO_GROUP_TO_READ, key, group),
-                        None => no_group("the consumer group this client was blocked on no longer exists", key, group),
+                        None => no_group(NO_GROUP_TO_READ, key, group),
                     }
                 });
                 Reply::Array(counts.collect::<Checked<_>>()?)
@@ -152,23 +143,16 @@ impl Execution<'_> {
 }
 
 impl Stream {
-    fn execute(
-        &mut self,
-        key: &Bytes,
-        exists: bool,
-        operation: &Op,
-        context: Context,
-        version: ClusterVersion,
-    ) -> Checked {
+    fn execute(&mut self, key: &Bytes, exists: bool, operation: &Op, context: Context) -> Checked {
         Ok(match operation {
             Op::Add { only_if_exists: true, .. } if !exists => Reply::Null,
             Op::Add { id, fields, trim, .. } => {
                 (self.last, self.added) = (self.new_id(*id, context.now_ms)?, self.added + 1);
                 self.entries.insert(self.last, fields.iter().cloned().flat_map(<[Bytes; 2]>::from).collect());
-                trim.iter().for_each(|trim| drop(self.trim(*trim, Some(self.last), version)));
+                trim.iter().for_each(|trim| drop(self.trim(*trim, Some(self.last))));
                 text(self.last)
             }
-            Op::Trim(trim) => self.trim(*trim, None, version),
+            Op::Trim(trim) => self.trim(*trim, None),
             Op::Delete(_) if !exists => Reply::Integer(0),
             Op::Delete(ids) => {
                 let deleted = valid(ids)?.iter().filter(|id| self.entries.remove(id).is_some());
@@ -241,7 +225,7 @@ impl Stream {
         }
     }
 
-    fn trim(&mut self, trim: Trim, added: Option<Id>, version: ClusterVersion) -> Reply {
+    fn trim(&mut self, trim: Trim, added: Option<Id>) -> Reply {
         let mut ids: Vec<_> = self.entries.keys().copied().collect();
         match trim.keep {
             Keep::Newest(count) => ids.truncate(ids.len().saturating_sub(count as usize)),
@@ -255,7 +239,7 @@ impl Stream {
                 10 + postcard::to_stdvec(self.entries[id].as_chunks::<2>().0).expect("it is plain data").len()
             };
             let is_measured = added.is_none_or(|id| rest.len() % 16 == 1 || rest.len() * guess(id) >= 4096);
-            if version >= ClusterVersion::V7 && is_measured && rest.iter().map(size).sum::<usize>() >= 4096 {
+            if is_measured && rest.iter().map(size).sum::<usize>() >= 4096 {
                 ids.extend(rest);
             }
         }
@@ -291,7 +275,7 @@ impl Stream {
     }
 
     fn deliver(&mut self, reader: &Reader, after: Option<Id>, count: u64, at_ms: u64) -> Option<Vec<Id>> {
-        self.groups.get_mut(&reader.group)?.register(&reader.consumer, at_ms, self.is_v6);
+        self.groups.get_mut(&reader.group)?.register(&reader.consumer, at_ms);
         let group = &self.groups[&reader.group];
         let own = || group.owned(Some(&reader.consumer)).map(|(id, _)| *id);
         let ids: Vec<Id> = match after {
@@ -299,11 +283,11 @@ impl Stream {
             None => self.after(group.last, count)?,
         };
         let mut group = self.groups.remove(&reader.group)?;
-        group.see(&reader.consumer, at_ms, self.is_v6 || after.is_none() && reader.acknowledges && !ids.is_empty());
+        group.see(&reader.consumer, at_ms, after.is_none() && reader.acknowledges && !ids.is_empty());
         for &id in ids.iter().filter(|id| self.entries.contains_key(id)) {
             if after.is_none() {
                 let is_consecutive = group.last > self.max_deleted && self.entries.keys().any(|id| *id <= group.last);
-                let counted = group.read.filter(|_| self.is_v6 || is_consecutive);
+                let counted = group.read.filter(|_| is_consecutive);
                 (group.last, group.read) = (id, self.entries_read(id, counted.map(|read| read + 1)));
             }
             if after.is_some() || reader.acknowledges {
@@ -335,7 +319,7 @@ impl Stream {
             let lag = self.entries_read(group.last, group.read);
             let lag = lag.map_or(Reply::Null, |read| Reply::Integer(self.added as i64 - read as i64));
             let has_all_ahead = self.entries.keys().all(|id| *id > group.last && *id > self.max_deleted);
-            let lag = if has_all_ahead && !self.is_v6 { len(&self.entries) } else { lag };
+            let lag = if has_all_ahead { len(&self.entries) } else { lag };
             let Some(count) = full else {
                 let values = [name, len(&group.consumers), len(&group.pending), text(group.last), read, lag];
                 return report("name consumers pending last-delivered-id entries-read lag", values);
@@ -344,9 +328,6 @@ impl Stream {
             let consumers = group.consumers.iter().map(|(name, consumer)| {
                 let (owned, rows) = (len(group.owned(Some(name))), rows(Some(name)));
                 let (name, seen) = (Reply::Bytes(name.clone()), Reply::count(consumer.seen_ms));
-                if self.is_v6 {
-                    return report("name seen-time pel-count pending", [name, seen, owned, rows]);
-                }
                 let active = consumer.active_ms.map_or(Reply::Integer(-1), Reply::count);
                 report("name seen-time active-time pel-count pending", [name, seen, active, owned, rows])
             });
@@ -371,8 +352,8 @@ impl ConsumerGroup {
         self.consumers.insert(name.clone(), Consumer { seen_ms, active_ms });
     }
 
-    fn register(&mut self, name: &Bytes, now_ms: u64, is_v6: bool) {
-        if !is_v6 && !self.consumers.contains_key(name) {
+    fn register(&mut self, name: &Bytes, now_ms: u64) {
+        if !self.consumers.contains_key(name) {
             self.see(name, now_ms, false);
         }
     }
@@ -390,7 +371,7 @@ impl ConsumerGroup {
             }
             GroupOp::Destroy => Reply::Integer(1),
             GroupOp::CreateConsumer(name) => {
-                len((!self.consumers.contains_key(name)).then(|| self.see(name, now_ms, stream.is_v6)))
+                len((!self.consumers.contains_key(name)).then(|| self.see(name, now_ms, false)))
             }
             GroupOp::DeleteConsumer(name) => {
                 self.consumers.remove(name);
@@ -400,11 +381,11 @@ impl ConsumerGroup {
             GroupOp::Claim(arguments) => {
                 let (claim, ids, last) = valid(arguments)?;
                 self.last = self.last.max(*last);
-                self.register(&claim.consumer, now_ms, stream.is_v6);
+                self.register(&claim.consumer, now_ms);
                 packed(ids.iter().filter_map(|id| self.claim(stream, claim, *id, now_ms)), u64::MAX)
             }
             &GroupOp::AutoClaim { ref claim, start, count } => {
-                self.register(&claim.consumer, now_ms, stream.is_v6);
+                self.register(&claim.consumer, now_ms);
                 let (mut next, mut claimed, mut dropped) = (Id::ZERO, Vec::new(), Vec::new());
                 for (examined, id) in (0..).zip(Vec::from_iter(self.pending.range(start..).map(|(id, _)| *id))) {
                     if examined / 10 == count || (claimed.len() + dropped.len()) as u64 == count {
@@ -439,8 +420,10 @@ impl ConsumerGroup {
             GroupOp::Consumers => Reply::Array(Vec::from_iter(self.consumers.iter().map(|(name, consumer)| {
                 let since = |at_ms| Reply::count(now_ms.saturating_sub(at_ms));
                 let (idle, inactive) = (since(consumer.seen_ms), consumer.active_ms.map_or(Reply::Integer(-1), since));
-                let names = if stream.is_v6 { "name pending idle" } else { "name pending idle inactive" };
-                report(names, [Reply::Bytes(name.clone()), len(self.owned(Some(name))), idle, inactive])
+                report(
+                    "name pending idle inactive",
+                    [Reply::Bytes(name.clone()), len(self.owned(Some(name))), idle, inactive],
+                )
             }))),
         })
     }

@@ -10,7 +10,7 @@ use proptest::option::{of, weighted};
 use proptest::prelude::{BoxedStrategy, Strategy, prop_oneof};
 use proptest::sample::select;
 
-/// Generates a command that only statements have. It needs cluster version 7.
+/// Generates a command that only statements have.
 pub fn row_command() -> BoxedStrategy<Command> {
     let mode = select(vec![PutMode::Create, PutMode::Update, PutMode::Upsert]);
     let on_hash = prop_oneof![

@@ -19,13 +19,6 @@ const EVENTS: &str = "copy_to del expire expired move_from move_to new persist r
     xgroup-setid xsetid xtrim";
 
 #[test]
-fn version_6_reproduces_its_trace() {
-    replay(ClusterVersion::V6);
-    // Reaching these limits takes a million keys.
-    assert_eq!([MAX_EFFECTS, MAX_EXAMINED_KEYS], [1 << 20; 2]);
-}
-
-#[test]
 fn version_7_reproduces_its_trace() {
     assert_eq!(replay(ClusterVersion::V7), EVENTS.split(' ').map(String::from).collect());
     // Reaching these limits takes too long.

@@ -64,8 +64,6 @@ struct Origin {
     incarnations: Vec<(ReplicaId, u64)>,
     /// The WAL position from which recovery continues after the checkpoint.
     log_position: LogPosition,
-    /// Commands up to this instance are an earlier release's, which no peer can execute.
-    upgraded_at: Instance,
     options: NodeOptions,
 }
 
@@ -104,8 +102,7 @@ impl Origin {
         Ok((recovery, last))
     }
 
-    fn protocol(&self, mut state: DurableState) -> Protocol {
-        state.trim(self.upgraded_at);
+    fn protocol(&self, state: DurableState) -> Protocol {
         let mut protocol = Protocol::start(self.own, self.start, state, self.options.order);
         protocol.learn_incarnations(&self.incarnations);
         // A frame may refer to a payload in the preceding write.
@@ -167,7 +164,6 @@ impl Ordering {
             },
             incarnations: metadata.as_ref().map(|it| it.incarnations.clone()).unwrap_or_default(),
             log_position,
-            upgraded_at: engine.format().upgraded_at,
             options: cx.options.clone(),
         };
         // A state restored from a backup needs a cut first. Without a stored incarnation, the WAL must supply the used

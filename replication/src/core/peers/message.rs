@@ -110,7 +110,7 @@ pub enum PeerMessage {
     Note(Bytes),
     /// A message about script calls.
     Script(ScriptMessage),
-    /// The sender works on a long script or command, and its last status still holds. From cluster version 7.
+    /// The sender works on a long script or command, and its last status still holds.
     Busy,
 }
 
@@ -140,9 +140,9 @@ pub enum ScriptMessage {
     Closing,
     /// The response to `Closing`: all calls that the sender has sent are answered.
     Closed,
-    /// The sender's round is long and still runs. It repeats this until the round ends. From cluster version 7.
+    /// The sender's round is long and still runs. It repeats this until the round ends.
     Running,
-    /// Asks the leader to decline a submission that has not begun, because its client has left. From cluster version 7.
+    /// Asks the leader to decline a submission that has not begun, because its client has left.
     Withdraw {
         /// The submission.
         id: u64,
@@ -287,9 +287,6 @@ impl PeerMessage {
             PeerMessage::Transfer(Transfer::Declined { instance }) => {
                 (extend(head(kind::TRANSFER_DECLINED), instance), none)
             }
-            PeerMessage::Handoff(handoff @ Handoff::Pinned(offer)) if offer.settings.version > ClusterVersion::V6 => {
-                (extend(head(kind::HANDOFF), &(handoff, offer.settings)), none)
-            }
             PeerMessage::Handoff(handoff) => {
                 let fields = extend(head(kind::HANDOFF), handoff);
                 match handoff.versions() {
@@ -388,7 +385,7 @@ impl PeerMessage {
                 PeerMessage::Script(ScriptMessage::Run { id, ballot, calls, owner: Some(owner) })
             }
             kind::SCRIPT => PeerMessage::Script(whole(&rest)?),
-            kind::BUSY if version.supports(ClusterVersion::V7) => whole(&rest).map(|()| PeerMessage::Busy)?,
+            kind::BUSY => whole(&rest).map(|()| PeerMessage::Busy)?,
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;
@@ -413,12 +410,6 @@ fn whole<'b, T: Deserialize<'b>>(bytes: &'b Bytes) -> Result<T, PeerMessageError
 
 fn handoff(bytes: &Bytes) -> Result<Handoff, PeerMessageError> {
     let (mut handoff, rest) = split::<Handoff>(bytes)?;
-    if let Handoff::Pinned(offer) = &mut handoff
-        && !rest.is_empty()
-    {
-        offer.settings = whole(&rest)?;
-        return Ok(handoff);
-    }
     match handoff.versions_mut() {
         Some(versions) => *versions = rest.slice_ref(whole(&rest)?),
         None => whole::<()>(&rest)?,

@@ -103,9 +103,6 @@ struct Running {
     /// When it began, on the monotonic clock and in ticks.
     began: Duration,
     since: u64,
-    /// At cluster version 6, the ticks that found it evaluating a write. They count twice towards the deadline, because
-    /// the timeouts of other writers also run while its batch executes.
-    write_ticks: u64,
 }
 
 #[derive(Default)]
@@ -225,11 +222,9 @@ impl Rounds {
 
     /// Accounts for a round's time. A long round makes this replica busy, until its batch is executed.
     pub(super) fn tick(&mut self, cx: &mut Context, ordering: &Ordering, links: &mut Links) {
-        if let State::Running(running) = &mut self.state {
+        if let State::Running(running) = &self.state {
             let threshold = BUSY_THRESHOLD.min(cx.options.request_timeout / BUSY_PART);
-            if !cx.allows_long_scripts() {
-                running.write_ticks += u64::from(running.handle.is_writing());
-            } else if cx.now >= running.since + cx.options.ticks(threshold) {
+            if cx.now >= running.since + cx.options.ticks(threshold) {
                 self.busy_until = cx.now + cx.options.ticks(MAX_BUSY_TIME);
             }
         } else if self.proposed.is_none() || !ordering.leads() {
@@ -261,7 +256,7 @@ impl Rounds {
             running.end_extension(&core.cx);
         }
         let max_drain = core.cx.options.request_timeout / DRAIN_PART;
-        let max_run = core.cx.script_timeout();
+        let max_run = core.cx.options.script_timeout;
         let mut is_interrupted = false;
         if let State::Running(running) = &self.state
             && is_busy(&core.cx, running.charged_since(&core.cx))
@@ -272,12 +267,12 @@ impl Rounds {
             is_interrupted = self.runaways.interruption(&core.cx, suspect, running.charged_since(&core.cx)).is_some();
         }
         let is_overdue = match &self.state {
-            State::Running(running) => is_late(&core.cx, running.charged_since(&core.cx), running.write_ticks, max_run),
+            State::Running(running) => is_late(&core.cx, running.charged_since(&core.cx), max_run),
             _ => false,
         };
         self.state = match std::mem::take(&mut self.state) {
             State::Yielding { until } if core.cx.now >= until => State::Open,
-            State::Holding { since } if is_late(&core.cx, since, 0, max_drain) => {
+            State::Holding { since } if is_late(&core.cx, since, max_drain) => {
                 yield_after(&core.cx, &core.ordering, since)
             }
             State::Holding { .. } if !can_run(core, recovery) || self.queue.is_empty() => State::Open,
@@ -376,12 +371,12 @@ impl Rounds {
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
         if !has_waiting_proposals(&core.ordering) {
-            let max_extension = MAX_EXTENSION.min(cx.script_timeout() / EXTENSION_PART);
+            let max_extension = MAX_EXTENSION.min(cx.options.script_timeout / EXTENSION_PART);
             handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
         }
         let began = cx.elapsed();
         self.busy_until = 0;
-        Some((round, Running { handle, submissions, ballot, guard, time, began, since: cx.now, write_ticks: 0 }))
+        Some((round, Running { handle, submissions, ballot, guard, time, began, since: cx.now }))
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state.
@@ -529,7 +524,7 @@ fn interrupted_call(cx: &Context, script: Option<ScriptId>, began: Duration) -> 
     let text = format!(
         "the {} ran for more than {} ms, so it had no effect; do less in each call, or raise --script-timeout-ms",
         subject(script),
-        cx.script_timeout().as_millis()
+        cx.options.script_timeout.as_millis()
     );
     let run_time = cx.elapsed().saturating_sub(began);
     Completed { reply: Err(Refusal::Rejected(text)), has_writes: false, script, run_time }
@@ -594,8 +589,8 @@ fn is_drained(core: &Core) -> bool {
 }
 
 /// Ticks are skipped while the process is paused, so a pause does not count against a script.
-fn is_late(cx: &Context, since: u64, reserved_ticks: u64, limit: Duration) -> bool {
-    cx.now + reserved_ticks > since + cx.options.ticks(limit)
+fn is_late(cx: &Context, since: u64, limit: Duration) -> bool {
+    cx.now > since + cx.options.ticks(limit)
 }
 
 /// Returns the state after a hold. If writes have waited beyond the time slice, they get as much time to themselves,

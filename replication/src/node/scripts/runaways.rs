@@ -133,9 +133,7 @@ impl Runaways {
             }
         }
         for call in calls {
-            if let (Err(Refusal::Rejected(text)), Some(script)) = (&call.reply, call.script)
-                && cx.allows_long_scripts()
-            {
+            if let (Err(Refusal::Rejected(text)), Some(script)) = (&call.reply, call.script) {
                 let run_ms = u32::try_from(call.run_time.as_millis()).unwrap_or(u32::MAX);
                 call.reply =
                     Err(Refusal::ScriptAborted { script: Box::new(script), reason: text.as_str().into(), run_ms });
@@ -145,9 +143,8 @@ impl Runaways {
 
     /// Gives a script the short limit, and returns whether it had a longer one.
     fn penalize(&mut self, cx: &Context, suspect: Suspect, cause: Cause) -> bool {
-        let has_long_limit = cx.allows_long_scripts()
-            && cx.script_timeout() > SHORT_SCRIPT_TIMEOUT
-            && self.short_limit(cx, suspect).is_none();
+        let has_long_limit =
+            cx.options.script_timeout > SHORT_SCRIPT_TIMEOUT && self.short_limit(cx, suspect).is_none();
         if has_long_limit {
             self.penalties.retain(|penalty| cx.now < penalty.until);
             self.penalties.push(Penalty { suspect, cause, until: cx.now + cx.options.ticks(SCRIPT_PENALTY_TIME) });

@@ -28,7 +28,7 @@ pub(super) const ENGINE: EngineOptions = EngineOptions {
     log_file_len: 1 << 20,
     max_value_len: 1 << 10,
     identity: Some(Identity { cluster: 7, seed: 8 }),
-    version: ClusterVersion::NEWEST,
+    version: Some(ClusterVersion::NEWEST),
 };
 /// Ticks for which a session stays open after one of its ends is removed from the cluster.
 const FAREWELL: u64 = 100;
@@ -61,6 +61,8 @@ pub(super) struct Cluster {
     known: BTreeMap<(ReplicaId, ReplicaId), u64>,
     last_session: u64,
     last_incarnation: u64,
+    /// The cluster version of the empty state on a disk that is not a founder's.
+    pub(super) version_of_newcomers: Option<ClusterVersion>,
     wires: BTreeMap<(ReplicaId, ReplicaId), VecDeque<(SessionNumber, Bytes)>>,
     /// Peers that were rejected because of a stale data directory.
     pub(super) refused: BTreeSet<ReplicaId>,
@@ -97,7 +99,6 @@ fn options() -> NodeOptions {
         checkpoint_replay: crate::core::options::DEFAULT_CHECKPOINT_REPLAY,
         request_timeout: Duration::from_secs(10),
         script_timeout: Duration::from_secs(1),
-        v6_script_timeout: Duration::from_secs(1),
         recovery: RecoveryMode::OnDemand,
         slice_batches: 8,
         out_of_order_lag: 20,
@@ -137,6 +138,7 @@ impl Cluster {
             known: BTreeMap::new(),
             last_session: 0,
             last_incarnation: 1000,
+            version_of_newcomers: ENGINE.version,
             wires: BTreeMap::new(),
             refused: BTreeSet::new(),
             faults: BTreeMap::new(),

@@ -5,17 +5,15 @@ mod runaways;
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::at_rest;
 use super::handoff::{busy, missed, report, slow};
-use super::upgrade::unfinalized;
 use crate::batch::round::{CallOutcome, Ending, Owner, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::constants::sizes::MAX_SUBMISSION_CALLS;
-use crate::core::options::RecoveryMode;
 use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::{Channel, Output, Step};
 use crate::paxos::{Ballot, MembershipChange};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, Command, Expiry, Put, PutMode, Reply, StringCommand};
+use skink_engine::command::{Command, Expiry, Put, PutMode, Reply, StringCommand};
 use skink_engine::engine::Draft;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -145,27 +143,21 @@ fn deadline_keeps_complete_calls_fails_the_running_one_and_yields_to_writes() {
 }
 
 #[test]
-fn deadline_is_short_and_counts_writes_twice_until_the_upgrade_is_finalized() {
-    for (is_finalized, write_ticks, expected) in [(false, 0, 100), (false, 30, 70), (false, 100, 50), (true, 100, 150)]
-    {
-        let mut cluster =
-            if is_finalized { three().0 } else { unfinalized(ClusterVersion::V6, 3, RecoveryMode::Handoff) };
-        let leader = cluster.leader().unwrap();
-        cluster.node(leader).core.cx.options.script_timeout = Duration::from_millis(1500);
-        let (_, mut round) = begin(&mut cluster, leader, &["n"]);
-        let is_cancelled = Arc::clone(round.cancel_flag());
-        assert!(round.run_next(|call, draft| {
-            let last = (0..200).find(|tick| {
-                draft.write_flag().store(*tick < write_ticks, Ordering::Relaxed);
-                cluster.tick();
-                is_cancelled.load(Ordering::SeqCst)
-            });
-            assert_eq!(last, Some(expected));
-            assert!((1..=3).all(|at| cluster.node(at).is_request_clock_paused() == is_finalized));
-            interpret(call, draft)
-        }));
-        assert_eq!(count(&mut cluster, leader), 0);
-    }
+fn round_is_cancelled_at_its_deadline_and_pauses_the_request_clock() {
+    let (mut cluster, leader, _) = three();
+    cluster.node(leader).core.cx.options.script_timeout = Duration::from_millis(1500);
+    let (_, mut round) = begin(&mut cluster, leader, &["n"]);
+    let is_cancelled = Arc::clone(round.cancel_flag());
+    assert!(round.run_next(|call, draft| {
+        let last = (0..200).find(|_| {
+            cluster.tick();
+            is_cancelled.load(Ordering::SeqCst)
+        });
+        assert_eq!(last, Some(150));
+        assert!((1..=3).all(|at| cluster.node(at).is_request_clock_paused()));
+        interpret(call, draft)
+    }));
+    assert_eq!(count(&mut cluster, leader), 0);
 }
 
 /// Like `three`, with a request timeout of 100 ticks and a far longer script timeout.

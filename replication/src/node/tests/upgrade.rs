@@ -1,23 +1,24 @@
-//! Finalizing an upgrade, and directories that release 0.3.0 has taken over from 0.2.0.
+//! Finalizing an upgrade, and joining a cluster whose log began at cluster version 6.
 
 use super::cluster::{Answer, Cluster, ENGINE, id};
 use super::handoff::{busy, slow, write};
 use crate::batch::BatchOutcome;
 use crate::core::options::RecoveryMode;
-use crate::node::Output;
+use crate::core::peers::message::{PeerMessage, Transfer};
+use crate::node::{Node, Output};
 use crate::paxos::SessionNumber;
 use crate::types::wire::WireVersion;
 use skink_engine::command::ClusterVersion::{self, V7, V8};
 use skink_engine::command::{Action, DatabaseCommand};
-use skink_engine::directory::Format;
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::position::Instance;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) fn unfinalized(version: ClusterVersion, members: u8, recovery: RecoveryMode) -> Cluster {
+fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
     let mut cluster = Cluster::on(members, recovery, |environment| {
-        Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version, ..ENGINE }).unwrap();
+        Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version: Some(V7), ..ENGINE }).unwrap();
         Instance::ZERO
     });
     cluster.check_equal(&Vec::from_iter(1..=members));
@@ -41,7 +42,11 @@ fn outcome(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Result<(), S
 fn versions(cluster: &mut Cluster, number: u8) -> [ClusterVersion; 3] {
     let engine = &cluster.node(number).core.cx.engine;
     let format = engine.directory().read_format(engine.environment()).unwrap();
-    [engine.version(), format.version, engine.checkpoints().newest_checkpoint().unwrap().manifest().settings.version]
+    [
+        engine.version(),
+        format.version,
+        engine.checkpoints().newest_checkpoint().unwrap().manifest().settings.unwrap().version,
+    ]
 }
 
 /// Gives replica 1 a session in which the stopped replica 3 runs the previous release.
@@ -54,7 +59,7 @@ fn connect_previous_release(cluster: &mut Cluster) -> SessionNumber {
 
 #[test]
 fn finalization_names_every_member_that_is_not_ready() {
-    let mut cluster = unfinalized(V7, 5, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(5, RecoveryMode::Handoff);
     cluster.kill(3);
     cluster.kill(4);
     cluster.check_equal(&[1, 2, 5]);
@@ -67,7 +72,7 @@ fn finalization_names_every_member_that_is_not_ready() {
 
 #[test]
 fn finalization_is_refused_if_it_would_be_left_pending() {
-    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
     // The sessions stay open, but no status has arrived for a second.
     cluster.advance_clock(1, 1000);
     cluster.node(1).tick().unwrap();
@@ -83,7 +88,7 @@ fn finalization_is_refused_if_it_would_be_left_pending() {
 
 #[test]
 fn client_command_of_newer_version_is_refused_until_finalization() {
-    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
     let answer = cluster.execute(1, Action::Finalize(V8).into());
     assert!(outcome(&mut cluster, &answer).unwrap_err().contains("skink upgrade --finalize"));
     assert_eq!(versions(&mut cluster, 1), [V7; 3]);
@@ -103,7 +108,7 @@ fn client_command_of_newer_version_is_refused_until_finalization() {
 #[test]
 fn replica_that_misses_finalization_gets_version_with_state() {
     for recovery in RecoveryMode::ALL {
-        let mut cluster = unfinalized(V7, 3, recovery);
+        let mut cluster = unfinalized(3, recovery);
         let answer = finalize(&mut cluster, 1);
         cluster.kill(3);
         outcome(&mut cluster, &answer).unwrap();
@@ -118,7 +123,7 @@ fn replica_that_misses_finalization_gets_version_with_state() {
 
 #[test]
 fn finalization_during_handoff_takes_effect_after_it() {
-    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
     cluster.kill(3);
     write(&mut cluster, &busy(1000));
     cluster.check_equal(&[1, 2]);
@@ -136,7 +141,7 @@ fn finalization_during_handoff_takes_effect_after_it() {
 
 #[test]
 fn session_with_previous_release_ends_at_finalization() {
-    let mut cluster = unfinalized(V7, 3, RecoveryMode::Handoff);
+    let mut cluster = unfinalized(3, RecoveryMode::Handoff);
     cluster.kill(3);
     let session = connect_previous_release(&mut cluster);
     let node = cluster.node(1);
@@ -147,39 +152,64 @@ fn session_with_previous_release_ends_at_finalization() {
     }
 }
 
-/// Restarts a cluster whose checkpoints differ by one write. Returns whether the lagging replica received state.
-fn receives_state(recovery: RecoveryMode, is_upgrade: bool) -> bool {
-    let mut cluster = Cluster::of(3, recovery);
+/// Wipes a follower of a cluster whose log reaches back to its start, but must not be replayed from there. Returns its
+/// number and the leader's.
+fn wipe_follower(cluster: &mut Cluster) -> (u8, u8) {
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
-    let lagging = leader % 3 + 1;
-    let stop = |cluster: &mut Cluster, number| {
-        let engine = &cluster.node(number).core.cx.engine;
-        if is_upgrade {
-            let format = Format { upgraded_at: engine.checkpoints().last_checkpoint(), ..*engine.format() };
-            engine.directory().write_format(engine.environment(), &format).unwrap();
-        }
-        cluster.kill(number);
-    };
-    cluster.node(leader).checkpoint(Box::new(|_| ()));
-    cluster.run(20);
-    stop(&mut cluster, lagging);
-    // The write shares a WAL frame with the marker, so a restart reads it again.
-    cluster.write(leader, "missed");
-    cluster.node(leader).checkpoint(Box::new(|_| ()));
-    cluster.run(20);
-    (1..=3).filter(|number| *number != lagging).for_each(|number| stop(&mut cluster, number));
-    (1..=3).for_each(|number| cluster.start(number));
-    cluster.until("all serve", |cluster| (1..=3).all(|number| cluster.serves(number)));
-    cluster.put(leader, "after");
-    cluster.check_equal(&[1, 2, 3]);
-    cluster.node(lagging).transfer().is_some() || cluster.node(lagging).handoff().is_some()
+    let wiped = leader % 3 + 1;
+    cluster.version_of_newcomers = None;
+    cluster.start_empty(wiped, leader);
+    (wiped, leader)
 }
 
 #[test]
-fn lagging_replica_receives_state_instead_of_old_commands() {
+fn replica_with_a_placeholder_receives_a_state_and_executes_nothing_before() {
     for recovery in RecoveryMode::ALL {
-        assert!(!receives_state(recovery, false), "{recovery:?}: after a plain restart, the write is replayed");
-        assert!(receives_state(recovery, true), "{recovery:?}");
+        // The replica is restarted at several stages of joining.
+        for ticks in [4, 16, 50] {
+            let mut cluster = unfinalized(3, recovery);
+            let (wiped, _) = wipe_follower(&mut cluster);
+            for tick in 0..60 {
+                if tick == ticks {
+                    cluster.kill(wiped);
+                    cluster.start(wiped);
+                }
+                let Node { core, checkpoints, .. } = cluster.node(wiped);
+                if core.execution.awaits_state() {
+                    assert_eq!((core.executed(), core.cx.engine.store().key_count()), (Instance::ZERO, 0));
+                    checkpoints.cut_between_markers(core);
+                    assert!(!checkpoints.is_in_flight(), "a cut would make the placeholder a state");
+                } else {
+                    let received = core.execution.skipped().max(core.cx.engine.checkpoints().last_checkpoint());
+                    assert!(received > Instance::ZERO, "{recovery:?} {ticks}");
+                }
+                cluster.tick();
+            }
+            cluster.until("it serves", |cluster| cluster.serves(wiped));
+            cluster.put(wiped, "after");
+            cluster.check_equal(&[1, 2, 3]);
+        }
     }
+}
+
+#[test]
+fn checkpoint_at_version_6_is_declined_and_a_newer_one_is_requested() {
+    let mut cluster = unfinalized(3, RecoveryMode::Classic);
+    let (wiped, leader) = wipe_follower(&mut cluster);
+    cluster.node(leader).checkpoint(Box::new(|_| ()));
+    cluster.until("there is a checkpoint", |cluster| {
+        cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint().get() > 0
+    });
+    cluster.put(leader, "after");
+    cluster.check_equal(&[leader, wiped % 3 + 1]);
+    cluster.start_empty(wiped, leader);
+    let checkpoint = cluster.node(leader).core.cx.engine.checkpoints().newest_checkpoint().unwrap();
+    let old = Manifest { settings: None, ..checkpoint.manifest().clone() };
+    let offer = PeerMessage::Transfer(Transfer::Begin { manifest: old.encode().into() });
+    cluster.node(wiped).inject(id(leader), offer).unwrap();
+    assert!(!cluster.node(wiped).recovery.download.is_busy());
+    cluster.until("it serves", |cluster| cluster.serves(wiped));
+    assert!(cluster.node(wiped).core.cx.engine.checkpoints().last_checkpoint() > old.instance);
+    cluster.check_equal(&[1, 2, 3]);
 }

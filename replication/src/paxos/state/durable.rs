@@ -3,7 +3,7 @@
 use crate::paxos::{Ballot, Configuration, CycleNumber, Delivered, Entry, ReplicaId, StopSign};
 use crate::types::header::BatchId;
 use rustc_hash::FxHashMap;
-use skink_engine::position::{Instance, LogPosition};
+use skink_engine::position::LogPosition;
 use std::collections::BTreeMap;
 
 /// The Paxos state recovered at startup; empty for a new member.
@@ -25,14 +25,6 @@ pub struct DurableState {
 }
 
 impl DurableState {
-    /// Drops the entries up to `instance`, as far as the checkpoint covers them. A peer that lacks one then receives
-    /// the state instead (rule 4).
-    pub(crate) fn trim(&mut self, instance: Instance) {
-        let base = self.configuration.len_at(instance).unwrap_or(0).min(self.checkpoint).max(self.base);
-        self.entries.drain(..self.entries.len().min(base - self.base));
-        self.base = base;
-    }
-
     /// Returns the state of a member that has promised and accepted nothing in `configuration`.
     pub fn empty(configuration: Configuration) -> DurableState {
         DurableState {

@@ -23,7 +23,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     log_file_len: 256 << 10,
     max_value_len: 1024,
     identity: None,
-    version: ClusterVersion::NEWEST,
+    version: Some(ClusterVersion::NEWEST),
 };
 
 fn at(instance: u64) -> Instance {
@@ -68,7 +68,7 @@ impl Fixture {
             segments: 2,
             max_value_len: 1024,
             disks,
-            version: ClusterVersion::NEWEST,
+            version: Some(ClusterVersion::NEWEST),
         });
         let label = Label {
             own: replica(1),

@@ -5,7 +5,7 @@
 //! | Write, or a read behind an unanswered write | The replicated log |
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
-//! | Anything that may exceed their limits, the disk or the memory | A script call, from cluster version 7 |
+//! | Anything that may exceed their limits, the disk or the memory | A script call |
 //!
 //! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
 //! routed again once they are answered.
@@ -23,7 +23,7 @@ use crate::redis::{Request, Shape};
 use crate::script::call::{Body, Step};
 use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{
-    Access, Action, ClusterVersion, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition,
+    Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition,
 };
 use skink_engine::env::memory::{self, Purpose};
 use skink_replication::batch::admission::{Basis, Denial};
@@ -193,9 +193,7 @@ impl Router<'_> {
         // The other paths allow a little more, and a standalone server may have much longer values.
         let fits_only_in_batch =
             || command.encoded_len() + command.parts().len() > MAX_CALL_LEN && !command.has_too_many_keys();
-        has_redis_reply
-            && self.context.server.replica.engine().decided_version() >= ClusterVersion::V7
-            && !fits_only_in_batch()
+        has_redis_reply && !fits_only_in_batch()
     }
 
     fn call_large(&mut self, command: Command, shape: Shape) {

@@ -10,15 +10,9 @@ use crate::redis::{
 };
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{ClusterVersion, CommandError, Precondition};
+use skink_engine::command::{CommandError, Precondition};
 use skink_engine::key::Space;
 use thiserror::Error;
-
-/// Maximum number of commands in a transaction at cluster version 6. Later, only the memory for requests bounds them.
-const MAX_COMMANDS: usize = 65_535;
-
-const TOO_LARGE: &str = "the transaction is too large: it must have at most 65535 commands and fit in one log \
-    write; use a pipeline without MULTI";
 
 /// The bytes of replies to a transaction's local requests after which those with long replies fail.
 const MAX_LOCAL_REPLIES_LEN: usize = 1 << 20;
@@ -184,8 +178,7 @@ impl Transaction {
             // A blocking command does not wait in a transaction.
             Ok(Request::Execute { command, .. }) => {
                 // A call carries no key digests.
-                let len = if allows_large(server) { command.encoded_len() } else { command.size() };
-                (len, Ok(Request::Execute { command, shape: Shape::Plain }))
+                (command.encoded_len(), Ok(Request::Execute { command, shape: Shape::Plain }))
             }
             Ok(request @ Request::Script { .. }) => (lens.total, Ok(request)),
             Ok(Request::Connection(request, waits_for)) => match (spec.rules.in_multi, request) {
@@ -220,18 +213,16 @@ impl Transaction {
 
     fn push(&mut self, server: &ServerContext, len: usize, queued: Queued) -> Result<(), QueueError> {
         let max_len = server.replica.max_batch_len();
-        let max_commands = if allows_large(server) { usize::MAX } else { MAX_COMMANDS };
         match &mut self.0 {
-            State::Queuing { commands, bytes, .. } if commands.len() < max_commands && *bytes + len <= max_len => {
+            State::Queuing { commands, bytes, .. } if *bytes + len <= max_len => {
                 commands.push(queued);
                 *bytes += len;
                 Ok(())
             }
             State::Aborted if len <= max_len => Ok(()),
-            _ if allows_large(server) => Err(QueueError::OverLimit(format!(
+            _ => Err(QueueError::OverLimit(format!(
                 "the transaction is too large: it must have at most {max_len} bytes; use a pipeline without MULTI"
             ))),
-            _ => Err(QueueError::OverLimit(TOO_LARGE.into())),
         }
     }
 
@@ -259,10 +250,6 @@ impl Transaction {
         }
         None
     }
-}
-
-fn allows_large(server: &ServerContext) -> bool {
-    server.replica.engine().decided_version() >= ClusterVersion::V7
 }
 
 /// Answers the local requests, and returns each request that remains, or else its reply.

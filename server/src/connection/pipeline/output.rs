@@ -7,7 +7,7 @@ use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
 use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
-use skink_engine::command::{Access, ClusterVersion, CommandError, Reply};
+use skink_engine::command::{Access, CommandError, Reply};
 use skink_engine::env::memory::{self, Purpose};
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
@@ -51,8 +51,6 @@ pub(crate) struct Output {
     /// The bytes that have left the buffer.
     sent_len: u64,
     version: ProtocolVersion,
-    /// The cluster version at the latest request.
-    cluster_version: ClusterVersion,
     budget: Rc<OutputBudget>,
     /// Bytes charged to `budget`.
     charged: usize,
@@ -69,7 +67,6 @@ impl Output {
             buffer: BytesMut::new(),
             sent_len: 0,
             version: ProtocolVersion::default(),
-            cluster_version: ClusterVersion::OLDEST,
             budget,
             charged: 0,
             was_full: false,
@@ -146,15 +143,7 @@ impl Output {
     }
 
     pub(crate) fn writer(&mut self) -> ReplyWriter<'_> {
-        ReplyWriter::new(&mut self.buffer, self.version).at(self.cluster_version)
-    }
-
-    pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        self.cluster_version
-    }
-
-    pub(crate) fn set_cluster_version(&mut self, version: ClusterVersion) {
-        self.cluster_version = version;
+        ReplyWriter::new(&mut self.buffer, self.version)
     }
 
     pub(crate) fn write_encoded(&mut self, reply: &[u8]) {

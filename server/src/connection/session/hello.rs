@@ -2,10 +2,9 @@
 
 use super::auth::Auth;
 use crate::connection::pipeline::input::Input;
-use crate::context::ServerContext;
 use crate::net::Port;
 use crate::observability::info;
-use crate::redis::Hello;
+use crate::redis::{Hello, REDIS_VERSION};
 use crate::resp::{Frame, ProtocolVersion};
 
 const NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
@@ -22,10 +21,10 @@ pub(crate) fn check(hello: &Hello, auth: &mut Auth, input: &mut Input) -> Result
 }
 
 /// Returns the reply for the connection with this ID.
-pub(crate) fn reply(server: &ServerContext, port: Port, version: ProtocolVersion, id: u64) -> Frame {
+pub(crate) fn reply(port: Port, version: ProtocolVersion, id: u64) -> Frame {
     let mut fields = vec![
         ("server", Frame::bulk("redis")),
-        ("version", Frame::bulk(info::redis_version(server))),
+        ("version", Frame::bulk(REDIS_VERSION)),
         ("proto", Frame::Integer(version.number())),
         ("id", Frame::Integer(id as i64)),
     ];

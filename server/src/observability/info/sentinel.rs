@@ -1,7 +1,8 @@
 //! `INFO` on the Sentinel port. Every user may read it, so it describes only that port.
 
-use super::{SKINK_VERSION, redis_version};
+use super::SKINK_VERSION;
 use crate::context::ServerContext;
+use crate::redis::REDIS_VERSION;
 use crate::sentinel::Sentinel;
 use crate::sentinel::reply::Report;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 pub(crate) fn info(server: &ServerContext, sentinel: &Sentinel, report: &Report<'_>, wanted: &[Bytes]) -> String {
     let counts = sentinel.admission.counts();
     let process = vec![
-        format!("redis_version:{}", redis_version(server)),
+        format!("redis_version:{REDIS_VERSION}"),
         format!("skink_version:{SKINK_VERSION}"),
         "redis_mode:sentinel".to_string(),
         format!("tcp_port:{}", sentinel.address.port()),

@@ -4,7 +4,7 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT};
 use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
-use crate::redis::table::{AtV6, CommandSpec, Flags, Requested, Row, Secrets};
+use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{
     AdminRequest, CommandFilter, CommandQuery, ConnectionRequest, ExportRequest, Request, RequestError, ServerQuery,
 };
@@ -74,8 +74,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row(V0_4, "waitaof local replicas milliseconds", 4, Flags::NONE)
         .in_group("generic")
         .runs(AFTER_ALL, "Confirms that earlier writes are durable.", waitaof)
-        .in_categories(&["slow", "connection"])
-        .with_v6(AtV6::Missing),
+        .in_categories(&["slow", "connection"]),
     row(V0_4, "monitor", 1, ADMIN.and(Flags::REVEALS_ALL)).runs(
         AFTER_ALL.in_multi(InMulti::Fails("ERR MONITOR isn't allowed for DENY BLOCKING client")),
         "Streams the commands of this replica's clients and scripts.",

@@ -5,7 +5,7 @@ use crate::redis::arguments::{ArgumentReader, integer};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::KeySpec;
 use crate::redis::table::Release::{self, V0_3};
-use crate::redis::table::{AtV6, CommandSpec, Flags, Parsed, Row};
+use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources};
 use bytes::Bytes;
 use skink_engine::command::Order::{self, Ascending, Descending};
@@ -66,11 +66,9 @@ pub(super) static COMMANDS: &[CommandSpec] =
         row(V0_3, "zmscore key member [member ...]", -3, FAST_READ)
             .on_key("Returns scores.", |reader| on_key(reader, |reader| Ok(Op::Scores(reader.all())))),
         row(V0_3, "zrank key member [WITHSCORE]", -3, FAST_READ)
-            .on_key("Returns a member's rank from the lowest.", |reader| rank(reader, Ascending))
-            .with_v6(AtV6::WithoutOptions),
+            .on_key("Returns a member's rank from the lowest.", |reader| rank(reader, Ascending)),
         row(V0_3, "zrevrank key member [WITHSCORE]", -3, FAST_READ)
-            .on_key("Returns a member's rank from the highest.", |reader| rank(reader, Descending))
-            .with_v6(AtV6::WithoutOptions),
+            .on_key("Returns a member's rank from the highest.", |reader| rank(reader, Descending)),
         row(V0_3, "zcard key", 2, FAST_READ)
             .on_key("Returns the number of members.", |reader| on_key(reader, |_| Ok(Op::Length))),
         row(V0_3, "zcount key min max", 4, FAST_READ)

@@ -3,10 +3,9 @@
 use super::super::table::{all, lookup, with_subcommands};
 use super::super::{CommandQuery, Flags, command_info, key_specs, syntax};
 use crate::resp::Frame;
-use skink_engine::command::ClusterVersion;
 
 fn describe(query: &CommandQuery) -> Frame {
-    command_info::reply(query, ClusterVersion::NEWEST)
+    command_info::reply(query)
 }
 
 #[test]

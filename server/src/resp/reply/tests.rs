@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use redis_protocol::{resp2, resp3};
-use skink_engine::command::{ClusterVersion, Double};
+use skink_engine::command::Double;
 
 fn encode(frame: &Frame, version: ProtocolVersion) -> BytesMut {
     let mut out = BytesMut::new();
@@ -56,7 +56,7 @@ fn seen_by_resp2(frame: &Frame) -> resp2::types::BytesFrame {
         Frame::Bulk(bytes) => Seen::BulkString(bytes.clone()),
         Frame::Null | Frame::NullArray => Seen::Null,
         Frame::Boolean(value) => Seen::Integer(i64::from(*value)),
-        Frame::Double(number) => Seen::BulkString(Double(*number).text(ClusterVersion::NEWEST).to_vec().into()),
+        Frame::Double(number) => Seen::BulkString(Double(*number).text().to_vec().into()),
         Frame::Sequence(_) | Frame::PairMap(_) => unreachable!("the comparison with Redis covers sequences"),
         Frame::Array(elements) | Frame::Set(elements) => Seen::Array(elements.iter().map(seen_by_resp2).collect()),
         Frame::Map(pairs) => {

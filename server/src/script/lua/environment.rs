@@ -3,12 +3,11 @@
 use super::errors::{self, PRELUDE_CHUNK};
 use super::limits::{Reservation, check_limits};
 use super::sha1;
-use crate::redis::redis_version;
+use crate::redis::REDIS_VERSION;
 use crate::util::hex;
 use crate::util::log_limiter::LogLimiter;
 use bytes::Bytes;
 use mlua::{Function, Lua, LuaString, Table};
-use skink_engine::command::ClusterVersion;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -16,8 +15,6 @@ pub(super) struct Environment {
     /// The function that the prelude returns.
     pub(super) runner: Function,
     globals: Table,
-    /// The cluster version that `redis.REDIS_VERSION` reflects.
-    version: Cell<Option<ClusterVersion>>,
     input_names: [LuaString; 2],
     random_state: Rc<Cell<u64>>,
 }
@@ -44,24 +41,18 @@ impl Environment {
             ("seed", lua.create_function(seed)?),
             ("log", lua.create_function(log)?),
         ])?;
+        let number = REDIS_VERSION.split('.').flat_map(str::parse::<u32>).fold(0, |number, part| number << 8 | part);
+        native.raw_set("version", REDIS_VERSION)?;
+        native.raw_set("version_number", number)?;
         let runner = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_CHUNK).call(native)?;
         let input_names = [lua.create_string("KEYS")?, lua.create_string("ARGV")?];
-        Ok(Environment { runner, globals: lua.globals(), version: Cell::new(None), input_names, random_state })
+        Ok(Environment { runner, globals: lua.globals(), input_names, random_state })
     }
 
-    /// Sets `KEYS`, `ARGV`, the version and the random seed for the next script, and freezes the globals.
-    pub(super) fn enter(
-        &self,
-        lua: &Lua,
-        version: ClusterVersion,
-        keys: &[Bytes],
-        arguments: &[Bytes],
-    ) -> mlua::Result<()> {
+    /// Sets `KEYS`, `ARGV` and the random seed for the next script, and freezes the globals.
+    pub(super) fn enter(&self, lua: &Lua, keys: &[Bytes], arguments: &[Bytes]) -> mlua::Result<()> {
         self.random_state.set(rand::random());
         let _reservation = Reservation::new(lua, keys.iter().chain(arguments).map(|string| string.len() + 1).sum());
-        if self.version.get() != Some(version) {
-            self.set_version(version)?;
-        }
         self.set_inputs([Some(sequence(lua, keys)?), Some(sequence(lua, arguments)?)])?;
         self.globals.set_readonly(true);
         Ok(())
@@ -71,16 +62,6 @@ impl Environment {
     pub(super) fn leave(&self, lua: &Lua) -> mlua::Result<()> {
         let _reservation = Reservation::new(lua, 0);
         self.set_inputs([None, None])
-    }
-
-    fn set_version(&self, version: ClusterVersion) -> mlua::Result<()> {
-        let text = redis_version(version);
-        let number = text.split('.').flat_map(str::parse::<u32>).fold(0, |number, part| number << 8 | part);
-        let redis: Table = self.globals.raw_get("redis")?;
-        redis.set_readonly(false);
-        let result = redis.raw_set("REDIS_VERSION", text).and(redis.raw_set("REDIS_VERSION_NUM", number));
-        redis.set_readonly(true);
-        result.map(|()| self.version.set(Some(version)))
     }
 
     fn set_inputs(&self, tables: [Option<Table>; 2]) -> mlua::Result<()> {

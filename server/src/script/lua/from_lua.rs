@@ -7,7 +7,7 @@ use super::limits::{abort, check_limits, max_memory, out_of_memory};
 use crate::resp::{Arguments, ProtocolVersion, ReplyWriter};
 use bytes::Bytes;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
-use skink_engine::command::{ClusterVersion, Double};
+use skink_engine::command::Double;
 
 /// Maximum nesting of tables in a reply.
 pub(super) const MAX_DEPTH: usize = 1000;
@@ -17,7 +17,6 @@ pub(super) fn arguments(
     lua: &Lua,
     values: &MultiValue,
     max_bytes: usize,
-    version: ClusterVersion,
 ) -> mlua::Result<Result<Arguments, &'static str>> {
     if values.is_empty() {
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
@@ -28,8 +27,8 @@ pub(super) fn arguments(
         let bytes: &[u8] = match (value, number(value)) {
             (Value::String(text), _) => &text.as_bytes(),
             // Negative zero counts as an integer.
-            (_, Some(0.0)) if version >= ClusterVersion::V7 => b"0",
-            (_, Some(number)) => &Double(number).text(version),
+            (_, Some(0.0)) => b"0",
+            (_, Some(number)) => &Double(number).text(),
             _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
         };
         bytes_left = bytes_left.checked_sub(bytes.len() + size_of::<Bytes>()).ok_or_else(|| out_of_memory(lua))?;

@@ -13,8 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The bytes by which a script may grow the heap, before they are scaled to the memory budget.
 pub(super) const MAX_MEMORY: usize = 256 << 20;
-/// The same at cluster version 6.
-pub(super) const V6_MAX_MEMORY: usize = 64 << 20;
 /// The bytes that a [`Reservation`] leaves for new pages, of which each size class may need one.
 const PAGE_MARGIN: usize = 2 << 20;
 /// The least growth of the heap between full collections, in bytes. It also bounds the garbage that a script inherits.
@@ -39,7 +37,7 @@ pub(super) struct Limits {
 
 impl Limits {
     pub(super) fn install(lua: &Lua) -> Rc<Limits> {
-        let limits = Rc::new(Limits { max_memory: Cell::new(V6_MAX_MEMORY), ..Limits::default() });
+        let limits = Rc::new(Limits { max_memory: Cell::new(MAX_MEMORY), ..Limits::default() });
         lua.set_app_data(limits.clone());
         let shared = limits.clone();
         lua.set_interrupt(move |lua| shared.check(lua).map(|()| VmState::Continue));

@@ -127,6 +127,7 @@ end
 -- The Redis API.
 
 redis = {
+    REDIS_VERSION = native.version, REDIS_VERSION_NUM = native.version_number,
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
 }

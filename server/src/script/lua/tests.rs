@@ -2,19 +2,22 @@
 
 use super::compiler::MAX_CACHED_SCRIPTS;
 use super::from_lua::MAX_DEPTH;
-use super::limits::{MAX_EXPANSION, Reservation, V6_MAX_MEMORY, root_cause};
+use super::limits::{MAX_EXPANSION, Reservation, root_cause};
 use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, sha1, to_lua};
 use crate::resp::ProtocolVersion::{Resp2, Resp3};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
 use bytes::{Bytes, BytesMut};
 use mlua::{Function, LuaString, Value};
-use skink_engine::command::{ClusterVersion, Form, Item, Sequence};
+use skink_engine::command::{Form, Item, Sequence};
 use skink_engine::env::memory::MemoryBudget;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
+
+/// The memory limit of these tests. It is low, so that they reach it quickly.
+const TEST_MEMORY: usize = 64 << 20;
 
 /// Holds the cancel flag, which also records a call of `unreachable`.
 struct FakeHost(Arc<AtomicBool>);
@@ -49,7 +52,12 @@ impl Host for FakeHost {
 
 fn with_vm(test: impl FnOnce(&mut Vm) + Send) {
     let builder = thread::Builder::new().stack_size(STACK_SIZE);
-    thread::scope(|scope| drop(builder.spawn_scoped(scope, || test(&mut Vm::new().unwrap())).unwrap()));
+    let run = || {
+        let mut vm = Vm::new().unwrap();
+        vm.limits.set_max_memory(TEST_MEMORY);
+        test(&mut vm);
+    };
+    thread::scope(|scope| drop(builder.spawn_scoped(scope, run).unwrap()));
 }
 
 fn run_as(vm: &mut Vm, version: ProtocolVersion, source: &str) -> String {
@@ -242,14 +250,13 @@ fn aborts_cannot_be_caught() {
 }
 
 #[test]
-fn memory_limit_follows_the_cluster_version() {
+fn memory_limit_can_be_raised_to_its_maximum() {
     with_vm(|vm| {
         let allocate = |mib| format!("return #('x'):rep(2^20):rep({mib}) / 2^20");
-        vm.set_memory_limit(ClusterVersion::V7, MemoryBudget::UNLIMITED);
+        expect(vm, &allocate(65), "memory limit of 64 MiB");
+        vm.set_memory_limit(MemoryBudget::UNLIMITED);
         expect(vm, &allocate(65), ":65");
         expect(vm, &allocate(257), "memory limit of 256 MiB");
-        vm.set_memory_limit(ClusterVersion::V6, MemoryBudget::UNLIMITED);
-        expect(vm, &allocate(65), "memory limit of 64 MiB");
     });
 }
 
@@ -287,7 +294,7 @@ fn conversions_count_toward_the_memory_limit() {
 }
 
 fn reply(vm: &Vm, frame: &Frame) -> mlua::Result<()> {
-    to_lua::convert(&vm.lua, frame, Resp2, ClusterVersion::NEWEST, &mut BytesMut::new()).map(drop)
+    to_lua::convert(&vm.lua, frame, Resp2, &mut BytesMut::new()).map(drop)
 }
 
 fn decode(vm: &Vm, decoder: &str, input: &[u8]) -> mlua::Result<Value> {
@@ -302,8 +309,8 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
     // Enough for a reservation, but not for that of a bomb.
     let large = 3 << 20;
     let bombs: [(usize, Bomb); 9] = [
-        (large, |vm, len| vm.environment.enter(&vm.lua, ClusterVersion::NEWEST, &[vec![0; len].into()], &[])),
-        (large, |vm, len| vm.environment.enter(&vm.lua, ClusterVersion::NEWEST, &[], &vec![Bytes::new(); len / 16])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, &[vec![0; len].into()], &[])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); len / 16])),
         (large, |vm, len| reply(vm, &Frame::bulk(vec![0; len]))),
         (large, |vm, len| reply(vm, &Frame::Array(vec![Frame::bulk(vec![0; len])]))),
         (small, |vm, len| reply(vm, &Frame::Array(vec![Frame::OK; len / 32]))),
@@ -329,17 +336,17 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
 #[test]
 fn garbage_of_a_long_conversion_stays_near_the_limit() {
     let conversions: [fn(&Vm) -> mlua::Result<()>; 2] = [
-        |vm| vm.environment.enter(&vm.lua, ClusterVersion::NEWEST, &[], &vec![Bytes::new(); 50_000]),
+        |vm| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); 50_000]),
         |vm| reply(vm, &Frame::Array(vec![Frame::bulk(""); 50_000])),
     ];
     for convert in conversions {
         with_vm(|vm| {
             let result = vm.limits.enforce(&vm.lua, || {
-                let _ballast = vm.lua.create_string(vec![0; V6_MAX_MEMORY - (1 << 20)])?;
+                let _ballast = vm.lua.create_string(vec![0; TEST_MEMORY - (1 << 20)])?;
                 // Luau's own collector now waits for the heap to double.
                 vm.lua.gc_collect()?;
                 convert(vm)?;
-                assert!(vm.lua.used_memory() < V6_MAX_MEMORY + (5 << 20), "{} bytes", vm.lua.used_memory());
+                assert!(vm.lua.used_memory() < TEST_MEMORY + (5 << 20), "{} bytes", vm.lua.used_memory());
                 Ok(())
             });
             assert_eq!(result, Ok(()));

@@ -7,7 +7,6 @@ use super::limits::{Reservation, check_limits};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use mlua::{Lua, Value};
-use skink_engine::command::ClusterVersion;
 
 /// The most bytes of scratch space that are kept for the next reply.
 const MAX_KEPT_BUFFER_LEN: usize = 1 << 20;
@@ -17,7 +16,6 @@ pub(super) fn convert(
     lua: &Lua,
     frame: &Frame,
     version: ProtocolVersion,
-    cluster_version: ClusterVersion,
     buffer: &mut BytesMut,
 ) -> mlua::Result<Value> {
     match frame {
@@ -28,7 +26,7 @@ pub(super) fn convert(
         }
         _ => {
             buffer.clear();
-            frame.write(&mut ReplyWriter::new(buffer, version).at(cluster_version));
+            frame.write(&mut ReplyWriter::new(buffer, version));
             let _reservation = Reservation::new(lua, buffer.len());
             let value = read(lua, &mut &buffer[..]);
             if buffer.len() > MAX_KEPT_BUFFER_LEN {

@@ -16,8 +16,6 @@ use std::collections::BTreeSet;
 /// What a run did with jobs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Jobs {
-    /// The jobs that were popped without redelivery, before the upgrade was finalized.
-    pub popped: u64,
     pub taken: u64,
     pub returned: u64,
     /// See [`crate::queues::Queues::dropped_after_incident`].
@@ -58,10 +56,6 @@ pub fn check(world: &World) -> Result<Jobs, String> {
             match (&local.command.action, job_of(reply)) {
                 (Action::List(ListCommand::One { operation: ListOperation::Push { elements, .. }, .. }), _) => {
                     pushed.extend(elements.iter().cloned());
-                }
-                (Action::List(ListCommand::PopFirst { .. }), Some(job)) => {
-                    jobs.popped += 1;
-                    accounted.insert(job);
                 }
                 (Action::Delivery(DeliveryCommand::Take { .. }), Some(_)) => jobs.taken += 1,
                 (Action::Delivery(DeliveryCommand::Return { .. }), _) => jobs.returned += u64::from(*reply == RETURNED),

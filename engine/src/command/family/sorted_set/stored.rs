@@ -161,7 +161,7 @@ impl SortedSet {
             |cx, to, value| {
                 let score = Double(score_of(value));
                 cx.spend(Limit::Work, score.work_to_show())?;
-                let text = score.text(cx.version());
+                let text = score.text();
                 to.push(cx, Item::Bytes(&text))
             },
         )

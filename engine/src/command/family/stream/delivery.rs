@@ -4,12 +4,10 @@ use super::entries::Stream;
 use super::groups::{Activity, ConsumerGroup, Deliveries};
 use super::id::Path;
 use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId, checked, no_key_or_group};
-use crate::command::ClusterVersion::V7;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::collection::reply_with;
-use crate::command::{CommandError, Form, Item, Order, Reply, Sequence, Walk};
-use crate::key::ValueType;
+use crate::command::{Form, Item, Order, Reply, Sequence, Walk};
 use bytes::Bytes;
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -73,18 +71,10 @@ pub(super) fn missing_consumers(cx: &mut Evaluation<'_>, keys: &[Bytes], group: 
 }
 
 pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Evaluated {
-    let gone = || CommandError::NoGroup("the consumer group this client was blocked on no longer exists".into());
     let mut counts = Vec::new();
     for key in keys {
-        if cx.version() < V7 {
-            cx.lookup(key)?.filter(|stored| stored.value_type == ValueType::Stream).ok_or(CommandError::StreamGone)?;
-        }
         let mut stream = Stream::open(cx, key)?;
-        let last_id = if cx.version() >= V7 {
-            open_for_read(cx, &mut stream, key, group)?.last_id()
-        } else {
-            ConsumerGroup::open(cx, &mut stream, group)?.ok_or_else(gone)?.last_id()
-        };
+        let last_id = open_for_read(cx, &mut stream, key, group)?.last_id();
         let new = Path::entries().ranks_of(cx, &mut stream.tree, Interval::after(last_id))?;
         counts.push(Reply::count(new.end - new.start));
     }

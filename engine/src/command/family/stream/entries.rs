@@ -5,7 +5,7 @@ use super::{Interval, Keep, NewId, StreamId, Trim, fail};
 use crate::command::encoding::varint;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{ClusterVersion, EventClass, Form, Item, Order, Sequence, Walk};
+use crate::command::{EventClass, Form, Item, Order, Sequence, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -125,7 +125,7 @@ impl Stream {
             Some(most) if most < len => {
                 let rounded = most - most % Trim::STEP;
                 let rest = start + rounded..start + most;
-                if cx.version() >= ClusterVersion::V7 && self.fills_step(cx, rest, added)? { most } else { rounded }
+                if self.fills_step(cx, rest, added)? { most } else { rounded }
             }
             _ => excess,
         };
@@ -240,7 +240,7 @@ impl Stream {
 
     /// Returns what is known about the positions of ids among all entries ever added.
     pub(super) fn positions(&mut self, cx: &mut Evaluation<'_>) -> Evaluated<Positions> {
-        Ok(Positions { version: cx.version(), counters: self.counters, first_id: self.first_id(cx, Order::Ascending)? })
+        Ok(Positions { counters: self.counters, first_id: self.first_id(cx, Order::Ascending)? })
     }
 }
 
@@ -261,14 +261,13 @@ fn push_entry(cx: &mut Evaluation<'_>, reply: &mut Sequence, id: StreamId, value
 pub(super) struct Positions {
     counters: Counters,
     first_id: StreamId,
-    version: ClusterVersion,
 }
 
 impl Positions {
     /// Returns the number of entries after a group's last id. It is negative if a client has set too high a count.
     pub(super) fn lag(&self, id: StreamId, counted: Option<u64>) -> Option<i64> {
         let Counters { len, max_deleted_id, entries_added, .. } = self.counters;
-        if self.version >= ClusterVersion::V7 && (len == 0 || id.max(max_deleted_id) < self.first_id) {
+        if len == 0 || id.max(max_deleted_id) < self.first_id {
             return Some(len as i64);
         }
         self.of(id, counted).map(|read| entries_added.wrapping_sub(read) as i64)
@@ -277,7 +276,7 @@ impl Positions {
     /// Returns a group's count of entries read, after it has moved from `previous` to the next entry, `id`.
     pub(super) fn after_read(&self, previous: StreamId, id: StreamId, counted: Option<u64>) -> Option<u64> {
         let may_have_skipped = previous < self.first_id || previous <= self.counters.max_deleted_id;
-        if self.version >= ClusterVersion::V7 && may_have_skipped {
+        if may_have_skipped {
             return self.of(id, None);
         }
         self.of(id, counted.map(|read| super::add(read, 1)))

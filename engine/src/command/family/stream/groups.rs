@@ -3,7 +3,6 @@
 use super::entries::{Stream, encode};
 use super::id::Path;
 use super::{Interval, Progress, StreamId};
-use crate::command::ClusterVersion::V7;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
@@ -33,7 +32,7 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    /// A value from cluster version 6 has one time, which stands for both.
+    /// A value that was written at cluster version 6 has one time, which stands for both.
     fn decode(value: &[u8]) -> postcard::Result<Consumer> {
         let ((number, seen_at_ms), rest) = postcard::take_from_bytes(value)?;
         let active_at_ms = if rest.is_empty() { Some(seen_at_ms) } else { postcard::from_bytes(rest)? };
@@ -152,10 +151,10 @@ impl<'a> ConsumerGroup<'a> {
         Consumer::decode(value).map(Some).map_err(|_| self.stream.tree.malformed().into())
     }
 
-    /// From cluster version 7, creates a consumer that asks for entries, even if it gets none. A known consumer stays
-    /// unchanged, so that polling changes no record.
+    /// Creates a consumer that asks for entries, even if it gets none. A known consumer stays unchanged, so that
+    /// polling changes no record.
     pub(super) fn register_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<()> {
-        if cx.version() >= V7 && self.consumer(cx, name)?.is_none() {
+        if self.consumer(cx, name)?.is_none() {
             self.see_consumer(cx, name, Activity::Attempt)?;
         }
         Ok(())
@@ -171,15 +170,14 @@ impl<'a> ConsumerGroup<'a> {
         let (key, old) = (self.consumers().bytes(name), self.consumer(cx, name)?);
         let number = old.map_or_else(|| self.stream.new_number(), |old| old.number);
         let seen_at_ms = cx.context.now_ms;
-        let is_active = activity == Activity::Delivery || cx.version() < V7;
+        let is_active = activity == Activity::Delivery;
         let active_at_ms = if is_active { Some(seen_at_ms) } else { old.and_then(|old| old.active_at_ms) };
         let consumer = Consumer { number, seen_at_ms, active_at_ms };
         if old.is_none() {
             self.stream.notify(cx, "xgroup-createconsumer");
         }
         if old != Some(consumer) {
-            let value = if cx.version() >= V7 { encode(&consumer) } else { encode(&(number, seen_at_ms)) };
-            self.stream.tree.put(cx, &key, &value)?;
+            self.stream.tree.put(cx, &key, &encode(&consumer))?;
         }
         Ok(consumer)
     }

@@ -4,7 +4,6 @@ use super::entries::Stream;
 use super::groups::{Consumer, ConsumerGroup};
 use super::id::Path;
 use super::{Interval, Trim};
-use crate::command::ClusterVersion::V7;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{Form, Item, Limit, Order, Reply, Sequence, Walk};
 use bytes::Bytes;
@@ -88,17 +87,13 @@ pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>, 
         let (mut fields, pending) = (vec![("name", Reply::Bytes(name))], Reply::count(pending));
         if let Some(count) = full {
             fields.push(("seen-time", Reply::count(consumer.seen_at_ms)));
-            if cx.version() >= V7 {
-                fields.push(("active-time", consumer.active_at_ms.map_or(NEVER, Reply::count)));
-            }
+            fields.push(("active-time", consumer.active_at_ms.map_or(NEVER, Reply::count)));
             fields.push(("pel-count", pending));
             fields.push(("pending", full_pending(cx, group, Some(consumer), count)?));
         } else {
             let elapsed = |at_ms| Reply::count(cx.context.now_ms.saturating_sub(at_ms));
             fields.extend([("pending", pending), ("idle", elapsed(consumer.seen_at_ms))]);
-            if cx.version() >= V7 {
-                fields.push(("inactive", consumer.active_at_ms.map_or(NEVER, elapsed)));
-            }
+            fields.push(("inactive", consumer.active_at_ms.map_or(NEVER, elapsed)));
         }
         map(cx, fields)
     });

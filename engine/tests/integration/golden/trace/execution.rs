@@ -39,7 +39,7 @@ pub struct Step {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     footprint_hash: [u8; 2],
-    /// From version 7, it also covers the messages and the settings.
+    /// It also covers the messages and the settings.
     reply_hash: [u8; 3],
     reply_bytes: usize,
     work: u64,
@@ -67,7 +67,7 @@ impl Execution {
             log_file_len: 2 << 20,
             max_value_len: MAX_VALUE_LEN as u32,
             identity,
-            version,
+            version: Some(version),
         };
         let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options).unwrap();
         let context = Context { revision: first_revision, now_ms: 0, max_value_len: MAX_VALUE_LEN };
@@ -84,13 +84,11 @@ impl Execution {
         self.context.now_ms += elapsed_ms;
         let mut reply = self.engine.store().execute(command, self.context).unwrap();
         let mut hasher = Hasher::default();
-        if self.engine.version() >= ClusterVersion::V7 {
-            let messages = self.mirror.evaluate(command, self.context).messages;
-            hasher.bytes(postcard::to_stdvec(&(&messages, self.engine.store().settings())).unwrap());
-            for message in messages {
-                if let Message::Event(event) = message {
-                    self.events.insert(event.name.into());
-                }
+        let messages = self.mirror.evaluate(command, self.context).messages;
+        hasher.bytes(postcard::to_stdvec(&(&messages, self.engine.store().settings())).unwrap());
+        for message in messages {
+            if let Message::Event(event) = message {
+                self.events.insert(event.name.into());
             }
         }
         let (_, mut work) = self.mirror.execute_with_work(command, self.context);

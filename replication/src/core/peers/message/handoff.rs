@@ -120,8 +120,7 @@ pub struct CutOffer {
     pub time_ms: u64,
     /// The consensus and execution state at the cut, if the receiver may fast-forward to it.
     pub fast_forward: Option<Box<FastForward>>,
-    /// The settings at the cut. On the wire they come last, and are left out at cluster version 6.
-    #[serde(skip)]
+    /// The settings at the cut.
     pub settings: Settings,
 }
 
@@ -275,15 +274,16 @@ pub(crate) fn samples() -> Vec<Handoff> {
     let proxies = vec![ProxyPosition { proxy: 65_537, incarnation: 3, sequence: 300 }];
     let fast_forward = FastForward { instance, time_ms: 1 << 40, proxies, ordering: vec![2, 3] };
     let hashes = vec![u64::MAX, 300];
+    let settings = Settings::at(skink_engine::command::ClusterVersion::V7);
     vec![
         Handoff::Ask { executed: earlier, at_least: instance, log_end: instance },
         Handoff::Pinned(CutOffer {
             instance,
             time_ms: fast_forward.time_ms,
             fast_forward: Some(Box::new(fast_forward)),
-            settings: Settings::default(),
+            settings,
         }),
-        Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings: Settings::default() }),
+        Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings }),
         Handoff::Refused,
         Handoff::SmallLag,
         Handoff::PullKeys { instance, hashes: hashes.clone() },

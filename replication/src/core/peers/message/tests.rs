@@ -47,22 +47,6 @@ fn run_by(owner: Option<Owner>) -> PeerMessage {
 }
 
 fn samples_of_version_7() -> Vec<PeerMessage> {
-    let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
-    let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
-    let aborted =
-        Refusal::ScriptAborted { script: Box::new(*b"0123456789abcdefghij"), reason: "why".into(), run_ms: 1500 };
-    let mut samples = samples_of_version_6();
-    samples.extend([
-        PeerMessage::Handoff(Handoff::Pinned(offer)),
-        PeerMessage::Script(ScriptMessage::Ran { id: 300, outcomes: vec![Err(aborted.into())] }),
-        PeerMessage::Script(ScriptMessage::Running),
-        PeerMessage::Script(ScriptMessage::Withdraw { id: 300 }),
-        PeerMessage::Busy,
-    ]);
-    samples
-}
-
-fn samples_of_version_6() -> Vec<PeerMessage> {
     let id = BatchId { proxy: 65_537, incarnation: 3, sequence: 300 };
     let at = Instance::new(70_000).unwrap();
     let header = Header { id, time_ms: 1, content: Content::CheckpointMarker };
@@ -128,6 +112,17 @@ fn samples_of_version_6() -> Vec<PeerMessage> {
     let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner: None };
     let ran = ScriptMessage::Ran { id: 300, outcomes };
     samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
+    let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
+    let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
+    let aborted =
+        Refusal::ScriptAborted { script: Box::new(*b"0123456789abcdefghij"), reason: "why".into(), run_ms: 1500 };
+    samples.extend([
+        PeerMessage::Handoff(Handoff::Pinned(offer)),
+        PeerMessage::Script(ScriptMessage::Ran { id: 300, outcomes: vec![Err(aborted.into())] }),
+        PeerMessage::Script(ScriptMessage::Running),
+        PeerMessage::Script(ScriptMessage::Withdraw { id: 300 }),
+        PeerMessage::Busy,
+    ]);
     samples
 }
 
@@ -161,7 +156,6 @@ fn every_message_round_trips() {
 
 #[test]
 fn every_message_is_written_as_in_the_golden_file() {
-    check_golden("peer-messages.txt", WireVersion::new(6), &samples_of_version_6());
     check_golden("peer-messages-7.txt", WireVersion::new(7), &samples_of_version_7());
     check_golden("peer-messages-8.txt", WireVersion::new(8), &samples());
 }
@@ -208,13 +202,8 @@ fn rejects_truncated_messages_and_other_versions() {
             matches!(message, PeerMessage::Payload { .. } | PeerMessage::Transfer(_) | PeerMessage::Note(_));
         for len in 0..bytes.len() {
             let decoded = PeerMessage::decode(&Bytes::copy_from_slice(&bytes[..len]), version);
-            // Without its settings, an offer is one of cluster version 6.
-            let is_older_offer = decoded.as_ref().is_ok_and(|shorter| {
-                matches!(shorter, PeerMessage::Handoff(Handoff::Pinned(_)))
-                    && bytes_of(shorter, version) == bytes[..len]
-            });
             // Raw bytes take their length from the frame, so truncation is not detectable here.
-            assert!(decoded.is_err() || carries_bytes || is_older_offer, "{message:?} cut to {len}");
+            assert!(decoded.is_err() || carries_bytes, "{message:?} cut to {len}");
         }
         let error = PeerMessage::decode(&bytes.clone().into(), other).unwrap_err();
         assert!(
@@ -234,17 +223,6 @@ fn rejects_status_with_out_of_range_instance() {
     status.decided = Instance::MAX;
     let bytes = bytes_of(&PeerMessage::Status(status, 0), WireVersion::NEWEST);
     assert!(PeerMessage::decode(&bytes.into(), WireVersion::NEWEST).is_err());
-}
-
-#[test]
-fn rejects_offer_with_notifications_at_version_6() {
-    let offer = CutOffer { instance: Instance::ZERO, time_ms: 300, fast_forward: None, settings: Settings::default() };
-    let fields = bytes_of(&PeerMessage::Handoff(Handoff::Pinned(offer)), WireVersion::NEWEST);
-    for (version, is_valid) in [(ClusterVersion::V7, true), (ClusterVersion::V6, false)] {
-        let settings = Settings { version, notifications: "Egx".parse().unwrap() };
-        let bytes = postcard::to_extend(&settings, fields.clone()).unwrap();
-        assert_eq!(PeerMessage::decode(&bytes.into(), WireVersion::NEWEST).is_ok(), is_valid, "version {version}");
-    }
 }
 
 proptest! {

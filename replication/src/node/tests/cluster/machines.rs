@@ -37,8 +37,9 @@ impl Cluster {
         let format = |machine: &Machine| Directory::at(Path::new("/data")).read_format(&machine.environment).ok();
         let shape = self.machines.values().find_map(format).map(|format| format.shape);
         let identity = shape.map(|Shape { cluster, seed, .. }| Identity { cluster, seed }).or(ENGINE.identity);
-        let of_engine = EngineOptions { identity, ..ENGINE };
         let machine = self.machines.get_mut(&id(number)).unwrap();
+        let version = if machine.membership.is_founder { ENGINE.version } else { self.version_of_newcomers };
+        let of_engine = EngineOptions { identity, version, ..ENGINE };
         let (engine, opened) =
             Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), of_engine, Some(4)).unwrap();
         machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());

@@ -4,12 +4,9 @@ use super::{Outcomes, begin, begin_as, call, call_as, count, increment, interpre
 use crate::batch::round::{Ending, KILL_CALL, KILL_DENIED, KILLED, Owner, Round, UserId};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::CALL_WINDOW_BYTES;
-use crate::core::options::RecoveryMode;
 use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::tests::cluster::Cluster;
-use crate::node::tests::upgrade::unfinalized;
 use crate::types::wire::WireVersion;
-use skink_engine::command::ClusterVersion;
 use std::time::Duration;
 
 /// Ticks between the short limit and the timeout of [`patient`], and beyond both.
@@ -44,9 +41,7 @@ fn run_script(mut round: Round, script: u8, during: impl FnOnce()) {
 }
 
 fn patient(mut cluster: Cluster) -> Cluster {
-    let options = &mut cluster.node(1).core.cx.options;
-    options.script_timeout = Duration::from_secs(2);
-    options.v6_script_timeout = options.script_timeout;
+    cluster.node(1).core.cx.options.script_timeout = Duration::from_secs(2);
     cluster
 }
 
@@ -218,14 +213,4 @@ fn size_limit_shortens_the_time_limit_only_after_a_long_call() {
         drop(round);
         expect(cluster, 1, SLOW, expected);
     }
-}
-
-#[test]
-fn version_6_has_no_short_limit_and_no_new_refusal() {
-    let cluster = &mut patient(unfinalized(ClusterVersion::V6, 1, RecoveryMode::Classic));
-    let (answer, round) = begin(cluster, 1, &["n"]);
-    run_script(round, 1, || cluster.run(ENDLESS));
-    let outcomes = wait(cluster, &answer);
-    let [Err(WriteError::Refused(Refusal::Rejected(reason)))] = &outcomes[..] else { panic!("{outcomes:?}") };
-    assert!(!reason.contains("for the next"), "{reason}");
 }

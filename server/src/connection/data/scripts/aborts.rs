@@ -9,7 +9,6 @@ use crate::resp::Frame;
 use crate::script::interpreter::NOT_BUSY;
 use crate::script::lua::Sha;
 use crate::util::hex;
-use skink_engine::command::ClusterVersion;
 use skink_replication::batch::WriteError;
 use skink_replication::batch::round::{CallOutcome, KILL_CALL, KILL_DENIED, KILLED, Owner};
 use std::sync::Arc;
@@ -44,14 +43,11 @@ impl Caller {
         if server.abort_limiter.may_log() {
             tracing::warn!(total, "aborted {detail}");
         }
-        // After a rollback, release 0.3.0 would take a kind that it does not know for corruption.
-        let is_finalized = server.replica.engine().decided_version() >= ClusterVersion::V7;
-        let kind = if is_finalized { Kind::Abort } else { Kind::Command };
-        server.history.record(Event::new(kind, detail).by(self.actor.clone()));
+        server.history.record(Event::new(Kind::Abort, detail).by(self.actor.clone()));
     }
 }
 
-/// Asks the leader to kill the busy script. Needs cluster version 7.
+/// Asks the leader to kill the busy script.
 pub(crate) fn kill(server: &ServerContext, Caller { actor, owner, .. }: Caller) -> Operation {
     let history = Arc::clone(&server.history);
     let (sender, receiver) = oneshot::channel();

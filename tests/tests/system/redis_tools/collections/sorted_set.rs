@@ -1,7 +1,7 @@
 //! Sorted sets. Ranges of members are a family of their own, because they need equal scores.
 
 use super::{Family, Generator, Value, compare};
-use skink_engine::command::{ClusterVersion, Double};
+use skink_engine::command::Double;
 
 pub(super) const FAMILY: Family = Family {
     forms: &[
@@ -78,7 +78,7 @@ fn normalize(words: &[String], reply: &mut Value) {
             if (words[0] == "ZSCAN" || text.len() >= 17)
                 && let Ok(number) = text.parse() =>
         {
-            *text = Double(number).text(ClusterVersion::NEWEST).escape_ascii().to_string();
+            *text = Double(number).text().escape_ascii().to_string();
         }
         Value::Many(_, all) => all.iter_mut().for_each(|reply| normalize(words, reply)),
         _ => {}

@@ -1,4 +1,4 @@
-//! The histories for what is new or different at cluster version 7. Each asserts that it reaches what it is for.
+//! The histories for what came with cluster version 7.
 
 use super::{MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert, member, transaction};
 use bytes::Bytes;
@@ -15,35 +15,17 @@ use skink_engine::command::family::stream::{
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
-    Action, Apply, ClusterVersion, Command, Context, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard,
-    HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Outcome, Publish, Put, PutMode, Range, RangeQuery,
-    Reply, RowCommand, RowOperation, SetCommand, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
+    Action, Apply, Command, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard, HashCommand,
+    KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply, RowCommand,
+    RowOperation, SetCommand, Since, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
 };
 use skink_engine::engine::Draft;
 use skink_engine::key::{Space, ValueType};
-use skink_engine::testing::state::{MapState, Record};
 use skink_engine::testing::strategies;
 
 const KEY: Bytes = Bytes::from_static(b"key");
 
 impl Recorder<'_> {
-    /// Returns what version 6 would do with the current records.
-    fn outcome_at_6(&self, command: &Command) -> Outcome {
-        let (mut state, context) = (MapState::at(ClusterVersion::V6), self.execution.context);
-        for (key, Record { value_type, value, revision, expires_at_ms }) in self.execution.mirror.entries().clone() {
-            state.apply(Effect::Put { key, value_type, value, expires_at_ms }, Context { revision, ..context });
-        }
-        state.evaluate(command, context)
-    }
-
-    /// Runs a command, and returns whether version 6 has another outcome. Notifications must be off.
-    fn differs(&mut self, command: impl Into<Command>) -> bool {
-        let command = command.into();
-        let differs = self.outcome_at_6(&command) != self.execution.mirror.evaluate(&command, self.execution.context);
-        self.run(command);
-        differs
-    }
-
     /// Returns the guard that the next step passes.
     fn guard(&self) -> Guard {
         let context = self.execution.context;
@@ -71,10 +53,10 @@ fn short_members(count: u64) -> impl Iterator<Item = Bytes> {
 
 /// Runs a random history that has commands of version 7. Its returns name revisions, so it must start at revision 1.
 pub(super) fn new_commands(recorder: &mut Recorder<'_>) {
-    let steps =
-        recorder.draw(strategies::history(200..=200).prop_filter("has a new command", |steps| {
-            steps.iter().any(|step| step.command.since() == ClusterVersion::V7)
-        }));
+    let steps = recorder.draw(
+        strategies::history(200..=200)
+            .prop_filter("has a new command", |steps| steps.iter().any(|step| step.command.since() == Since::V7)),
+    );
     recorder.set_notifications("AnKE");
     for step in steps.into_iter().skip(1) {
         recorder.elapsed_ms = step.context.now_ms - recorder.execution.context.now_ms;
@@ -201,21 +183,20 @@ pub(super) fn replies(recorder: &mut Recorder<'_>) {
     ] {
         for len in [64, 65] {
             recorder.refill(value_type, short_members(3).chain([long(len)]));
-            assert_eq!(recorder.differs(command.clone()), len == 65);
+            recorder.run(command.clone());
         }
     }
     for value_type in [ValueType::List, ValueType::Set] {
         for len in [1, 128, 129] {
             recorder.refill(value_type, (0..len).map(|byte: u8| vec![byte].into()));
-            let differs = recorder.differs(KeyspaceCommand::Inspect { key: KEY, property: Property::Encoding });
-            assert!(len == 128 || differs == (len == 1));
+            recorder.run(KeyspaceCommand::Inspect { key: KEY, property: Property::Encoding });
         }
     }
     recorder.run(delete(&KEY));
     let scores = [0.1, -0.0, 1e-7, 1e-5, 1e15, 1e17, 1e21, 1e23, 5e-324, 1.0 / 3.0, f64::MAX, f64::INFINITY];
     let entries = scores.map(Double).into_iter().zip(short_members(100)).collect();
     recorder.run(on_sorted_set(SortedSetOperation::Add { entries, rule: Rule::ALWAYS, counts_changes: false }));
-    assert!(recorder.differs(on_sorted_set(SortedSetOperation::Scan(scan()))));
+    recorder.run(on_sorted_set(SortedSetOperation::Scan(scan())));
     recorder.refill(ValueType::SortedSet, (0..300).map(member));
     for (number, order) in [(7, Order::Ascending), (299, Order::Descending), (300, Order::Ascending)] {
         let rank = SortedSetOperation::RankWithScore { member: member(number), order };
@@ -227,38 +208,37 @@ fn on_stream(operation: StreamOperation) -> Command {
     StreamCommand::one(KEY, operation).into()
 }
 
-/// Continues a consumer group whose records are those of version 6.
+/// Reads and claims entries with new and known consumers.
 pub(super) fn consumers(recorder: &mut Recorder<'_>) {
     let on_group = |operation| on_stream(StreamOperation::Group { name: "g".into(), operation });
     let read = |consumer: &'static str, acknowledges, count| {
         let reader = Some(Box::new(Reader { group: "g".into(), consumer: consumer.into(), acknowledges }));
         StreamCommand::Read { keys: vec![KEY], after: vec![Ok(None)], count, reader }
     };
-    assert!(recorder.differs(StreamCommand::Probe { keys: vec![KEY], group: "g".into() }));
-    let old = recorder.outcome_at_6(&insert(ValueType::Stream, &KEY, short_members(20)));
-    assert!(!recorder.apply(old.effects.into_vec()).is_failure());
+    recorder.run(StreamCommand::Probe { keys: vec![KEY], group: "g".into() });
+    recorder.refill(ValueType::Stream, short_members(20));
     let claim = |consumer: &'static str| Claim { consumer: consumer.into(), min_idle_ms: 1000, ..Claim::default() };
-    for (command, differs) in [
-        (StreamCommand::Probe { keys: vec![KEY], group: "other".into() }.into(), true),
-        (read("a", false, 1).into(), true),
-        (read("a", true, 1).into(), true),
+    for command in [
+        StreamCommand::Probe { keys: vec![KEY], group: "other".into() }.into(),
+        read("a", false, 1).into(),
+        read("a", true, 1).into(),
         // Removing unread entries changes how the lag and the count of entries read are derived.
-        (on_stream(StreamOperation::Trim(Trim { keep: Keep::Newest(5), limit: None })), false),
-        (on_stream(StreamOperation::Groups), true),
-        (read("b", true, 1).into(), true),
-        (on_stream(StreamOperation::Delete(Ok(vec![StreamId { ms: STREAM_MS, sequence: 16 }]))), false),
-        (read("b", true, 1).into(), true),
-        (read("b", true, 10).into(), true),
+        on_stream(StreamOperation::Trim(Trim { keep: Keep::Newest(5), limit: None })),
+        on_stream(StreamOperation::Groups),
+        read("b", true, 1).into(),
+        on_stream(StreamOperation::Delete(Ok(vec![StreamId { ms: STREAM_MS, sequence: 16 }]))),
+        read("b", true, 1).into(),
+        read("b", true, 10).into(),
         // These get no entries. They create their consumer, but leave a known one unchanged.
-        (read("c", true, 1).into(), true),
-        (read("c", true, 1).into(), false),
-        (on_group(GroupOperation::Claim(Ok((claim("d"), Vec::new(), StreamId::ZERO)))), true),
-        (on_group(GroupOperation::AutoClaim { claim: claim("e"), start: StreamId::ZERO, count: 1 }), true),
+        read("c", true, 1).into(),
+        read("c", true, 1).into(),
+        on_group(GroupOperation::Claim(Ok((claim("d"), Vec::new(), StreamId::ZERO)))),
+        on_group(GroupOperation::AutoClaim { claim: claim("e"), start: StreamId::ZERO, count: 1 }),
     ] {
-        assert_eq!(recorder.differs(command.clone()), differs, "{command:?}");
+        recorder.run(command);
         recorder.elapsed_ms = 5;
-        assert!(recorder.differs(on_group(GroupOperation::Consumers)));
-        assert!(recorder.differs(on_stream(StreamOperation::Info(Ok(Some(10))))));
+        recorder.run(on_group(GroupOperation::Consumers));
+        recorder.run(on_stream(StreamOperation::Info(Ok(Some(10)))));
     }
     for (consumer, count) in [("c", 0), ("unknown", 1)] {
         let missing = StreamCommand::MissingConsumers { keys: vec![KEY], group: "g".into(), consumer: consumer.into() };
@@ -271,22 +251,20 @@ pub(super) fn trims(recorder: &mut Recorder<'_>) {
     let trim = Trim { keep: Keep::Newest(3), limit: Some(10_000) };
     for lens in [vec![100; 50], vec![5000; 5], [vec![1, 5000, 5000], vec![1; 20]].concat()] {
         recorder.run(delete(&KEY));
-        let mut differs = false;
         for len in lens {
             let fields = vec![("f".into(), long(len))];
             let add = StreamOperation::Add { id: NewId::Automatic, fields, trim: Some(trim), only_if_exists: false };
-            differs |= recorder.differs(on_stream(add));
+            recorder.run(on_stream(add));
         }
-        assert!(differs);
     }
-    let shortest = (4060..4096).find(|&len| {
+    // These lie on both sides of the threshold.
+    for len in 4060..4096 {
         recorder.refill(ValueType::Stream, [len, 1, 1, 1].map(long));
-        recorder.differs(on_stream(StreamOperation::Trim(trim)))
-    });
-    assert!(shortest > Some(4060), "both sides of the threshold");
+        recorder.run(on_stream(StreamOperation::Trim(trim)));
+    }
 }
 
-/// Exceeds the limits of version 6 that version 7 raises.
+/// Exceeds the standard limits with the commands that have higher ones.
 pub(super) fn raised_limits(recorder: &mut Recorder<'_>) {
     let value = Bytes::from("value");
     recorder.run(Put::new(PutMode::Upsert, value.clone(), long(MAX_VALUE_LEN)));
@@ -308,7 +286,7 @@ pub(super) fn raised_limits(recorder: &mut Recorder<'_>) {
         for count in [1024, 1025] {
             // The comparison exceeds any limit on work, and the error states the one that applies.
             let commands = vec![removal(value_type, count), compare(value.clone())];
-            assert_eq!(recorder.differs(transaction(commands)), count == 1025, "{value_type:?}");
+            recorder.run(transaction(commands));
         }
     }
     // Each comparison takes half of the standard work.
@@ -316,7 +294,7 @@ pub(super) fn raised_limits(recorder: &mut Recorder<'_>) {
     assert!(!recorder.run(transaction(commands)).is_failure());
     // A listing is not limited to one page of a range read.
     recorder.run(transaction(short_members(32).map(|name| copy(&value, name)).collect()));
-    assert!(recorder.differs(DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX))));
+    recorder.run(DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)));
 }
 
 /// Writes a hash as a row, with conditions that hold and fail, and with each change of its expiry.

@@ -272,6 +272,13 @@ fn broken_invariant() -> Fault {
     Fault::Bug("a broken invariant stopped the replica; see the message above".into())
 }
 
+/// A replica whose data directory is open, and whose event loop has not run yet.
+struct Opened {
+    shared: Arc<Shared>,
+    runner: cluster::Runner,
+    background_thread: JoinHandle<Result<(), Fault>>,
+}
+
 impl Replica {
     /// Opens the data directory and starts the replica. Returns before the WAL is replayed. A cluster member with an
     /// empty directory blocks until it knows which cluster it belongs to.
@@ -289,7 +296,16 @@ impl Replica {
         })
     }
 
-    fn start_on(environment: Environment, root: &Path, mut options: ReplicaOptions) -> Result<Replica, Fault> {
+    fn start_on(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
+        let Opened { shared, runner, background_thread } = Self::open(environment, root, options)?;
+        if shared.options.cluster.is_some() {
+            return Self::spawn(shared, None, move || runner.run(background_thread));
+        }
+        let standalone = Standalone::new(Arc::clone(&shared), runner);
+        Self::spawn(shared, Some(Arc::clone(&standalone)), move || standalone.run(background_thread))
+    }
+
+    fn open(environment: Environment, root: &Path, mut options: ReplicaOptions) -> Result<Opened, Fault> {
         let began = Instant::now();
         let clock = Arc::new(AgreedClock::new(Arc::clone(&environment.clock)));
         let environment = Environment { clock: Arc::clone(&clock) as Arc<_>, ..environment };
@@ -356,11 +372,7 @@ impl Replica {
         let transport = SharedTransport::new(transport, events, &shared)?;
         let runner =
             cluster::Runner::new(began, Arc::clone(&shared), node, transport, roster, background, log_preparation);
-        if shared.options.cluster.is_some() {
-            return Self::spawn(shared, None, move || runner.run(background_thread));
-        }
-        let standalone = Standalone::new(Arc::clone(&shared), runner);
-        Self::spawn(shared, Some(Arc::clone(&standalone)), move || standalone.run(background_thread))
+        Ok(Opened { shared, runner, background_thread })
     }
 
     fn spawn(

@@ -87,3 +87,49 @@ impl Standalone {
         self.shared.wake_up();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Opened, Replica, ReplicaOptions};
+    use super::Standalone;
+    use crate::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand};
+    use skink_engine::command::{Command, Put, PutMode};
+    use skink_engine::engine::EngineOptions;
+    use skink_engine::env::sim::environment;
+    use std::path::Path;
+    use std::sync::{Arc, mpsc};
+    use std::thread;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn caller_executes_batch_when_replica_is_idle() {
+        let engine =
+            EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 10_000, ..EngineOptions::default() };
+        let options = ReplicaOptions { engine, ..ReplicaOptions::default() };
+        let Opened { shared, runner, background_thread } =
+            Replica::open(environment(1, 4 << 20).0, Path::new("/data"), options).unwrap();
+        let standalone = Standalone::new(Arc::clone(&shared), runner);
+        // The replica thread takes no turn until the test ends, so the loop is always free.
+        let (hold, released) = mpsc::channel::<()>();
+        let held = Arc::clone(&standalone);
+        let run = move || {
+            let _ = released.recv();
+            held.run(background_thread)
+        };
+        let replica = Replica::spawn(shared, Some(Arc::clone(&standalone)), run).unwrap();
+        // Dropped before the replica, which waits for its thread.
+        let _hold = hold;
+        let began = Instant::now();
+        while standalone.take_turn().unwrap().is_zero() || !replica.is_current() {
+            assert!(began.elapsed() < Duration::from_secs(60), "it is not up to date");
+            thread::sleep(Duration::from_millis(1));
+        }
+
+        let commands = vec![LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, "key", "value")))];
+        let (content, payload) = BatchEncoder::default().encode(&commands, |key| replica.engine().store().hash(key));
+        let (sender, answer) = mpsc::channel();
+        let reply = move |outcome: BatchOutcome| sender.send((outcome.is_ok(), thread::current().id())).unwrap();
+        replica.submit_and_help(LocalBatch { proxy: 1, commands, content, payload }, Box::new(reply));
+        assert_eq!(answer.try_recv(), Ok((true, thread::current().id())));
+    }
+}

@@ -205,28 +205,6 @@ fn faults_keep_acknowledged_and_drop_refused_writes() {
     assert!(lost > 20, "the faults lost too few unanswered batches: {lost}");
 }
 
-#[test]
-fn caller_executes_batch_when_replica_is_idle() {
-    let (environment, _, _) = environment(1, MAX_FILE_LEN);
-    let replica = start(&environment).unwrap();
-    until("it is not up to date", || replica.is_current());
-    let (here, mut number) = (std::thread::current().id(), 0);
-    // The replica thread may be briefly busy and answer instead, so retry.
-    until("another thread always answers", || {
-        number += 1;
-        let answered_by = Arc::new(Mutex::new(None));
-        let answer = Arc::clone(&answered_by);
-        replica.submit_and_help(
-            batch(&replica, number),
-            Box::new(move |outcome| *answer.lock() = outcome.ok().map(|_| std::thread::current().id())),
-        );
-        let is_answered_here = *answered_by.lock() == Some(here);
-        until("no reply", || answered_by.lock().is_some());
-        is_answered_here
-    });
-    assert_eq!(executed(&replica), number);
-}
-
 /// Submits the next batch from each reply callback, so that the replica always has work.
 fn submit_for_ever(replica: &Arc<Replica>, next: &Arc<AtomicU64>) {
     let (weak, again) = (Arc::downgrade(replica), Arc::clone(next));

@@ -122,15 +122,10 @@ fn exec_aborts_after_refused_watch() {
 #[test]
 fn watch_disables_stale_reads() {
     let _watchdog = Watchdog::minutes(5, "watch_disables_stale_reads");
-    let mut cluster = Cluster::start(&options());
+    // The default request timeout outlasts an election.
+    let mut cluster = Cluster::start(SMALL);
     let mut wire = cluster.wire(1);
-    let is_done = |wire: &mut Wire, words: &str| wire.say(words) == "+OK\\r\\n";
-    for words in ["SET k v", "CLIENT STALE-READS ON", "WATCH k missing"] {
-        let mut tries = 0..100;
-        while !is_done(&mut wire, words) {
-            assert!(tries.next().is_some(), "{words}");
-        }
-    }
+    wire.exchange("SET k v; CLIENT STALE-READS ON; WATCH k missing", "+OK; +OK; +OK");
     [2, 3].iter().for_each(|replica| cluster.kill9(*replica));
     for words in ["GET k", "GET missing"] {
         assert!(wire.say(words).starts_with("-CLUSTERDOWN "), "{words}");

@@ -94,26 +94,42 @@ fn flags_hold_everywhere_and_after_a_restart_or_a_restore() {
     wire.exchange("CONFIG GET timeout; CONFIG GET *", "*2 timeout 500; *");
 }
 
-/// The regular sweep finds keys in the order of their hashes. So the chance that it finds 25 given keys in the first
-/// half of a pass is below 1 in 30 million. On a busy machine, the reads can come too late, and are tried again.
+/// The regular sweep starts when the first key gets an expiry, and visits at most 40,000 keys a second, in the order of
+/// `SCAN`. So it needs five seconds to reach the last keys, and finds an expired key that nobody reads before them.
 #[test]
 #[ignore = "slow: takes several seconds"]
 fn expired_keys_that_are_read_overtake_the_sweep() {
-    let _watchdog = Watchdog::minutes(5, "expired_keys_that_are_read_overtake_the_sweep");
+    let _watchdog = Watchdog::minutes(10, "expired_keys_that_are_read_overtake_the_sweep");
     let cluster = start();
     let follower = cluster.follower();
     let (mut wire, mut subscriber) = (cluster.wire(follower), subscriber(&cluster, follower));
-    let pairs = |batch| (0..1000).map(|key| format!(" {batch}.{key} v")).collect::<String>();
-    write(&mut wire, (0..50).map(|batch| format!("MSET{}", pairs(batch))));
-    for read in ["GET", "EXISTS", "EVAL return(redis.call('GET',KEYS[1])) 1"] {
-        let has_overtaken = (0..20).any(|_| {
-            // The keys that will be read expire last.
-            write(&mut wire, (0..200).rev().map(|key| format!("SET {key} v PX 1")));
-            std::thread::sleep(Duration::from_millis(3));
-            wire.exchange(&(0..25).map(|key| format!("{read} {key}; ")).collect::<String>(), &"; ".repeat(25));
-            let order: Vec<u32> = (0..200).map(|_| next_key(&mut subscriber).parse().unwrap()).collect();
-            order[100..].iter().all(|key| *key >= 25)
-        });
-        assert!(has_overtaken, "{read}");
+    for batch in 0..20 {
+        let pairs: String = (0..10_000).map(|key| format!(" {batch}.{key} v")).collect();
+        wire.exchange(&format!("MSET{pairs}"), "+OK");
     }
+    let (mut connection, mut sample, mut cursor) = (cluster.server(follower).connect(), Vec::new(), 0_u64);
+    loop {
+        let mut scan = redis::cmd("SCAN");
+        scan.arg(cursor).arg(&["MATCH", "0.???", "COUNT", "1000"]);
+        let (next, keys): (u64, Vec<String>) = scan.query(&mut connection).unwrap();
+        sample.extend(keys);
+        cursor = next;
+        if cursor == 0 {
+            break;
+        }
+    }
+    let reads = ["GET", "EXISTS", "EVAL return(redis.call('GET',KEYS[1])) 1"];
+    let last = sample.split_off(sample.len() - reads.len());
+    let unread = &sample[sample.len() * 95 / 100];
+    // The sweep skips segments in which no key has an expiry.
+    let lasting = sample.iter().map(|key| format!("EXPIRE {key} 3600; "));
+    let expiring = [unread].into_iter().chain(&last).map(|key| format!("PEXPIRE {key} 1; "));
+    let requests: Vec<String> = lasting.chain(expiring).collect();
+    wire.exchange(&requests.concat(), &":1; ".repeat(requests.len()));
+    std::thread::sleep(Duration::from_millis(3));
+    let requests: String = reads.iter().zip(&last).map(|(read, key)| format!("{read} {key}; ")).collect();
+    wire.exchange(&requests, &"; ".repeat(reads.len()));
+    let first: BTreeSet<String> = reads.iter().map(|_| next_key(&mut subscriber)).collect();
+    assert_eq!(first, BTreeSet::from_iter(last), "after {requests}the unread key is {unread}");
+    assert_eq!(next_key(&mut subscriber), *unread);
 }

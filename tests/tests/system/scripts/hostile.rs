@@ -128,17 +128,21 @@ fn reads_continue_while_a_script_runs() {
 #[ignore = "keeps two cores busy"]
 fn stuck_scripts_are_abandoned() {
     let _watchdog = Watchdog::minutes(5, "stuck_scripts_are_abandoned");
-    let mut server = Server::start(SHORT_TIMEOUT);
+    // A script gets stuck within milliseconds, so even on a busy machine it is not cancelled before that.
+    let mut server = Server::start(&["--script-timeout-ms", "3000"]);
     let stuck = "redis.call('SET', 'k', 1) local s = ('a'):rep(2^22) return (s .. s .. s):find(s .. 'b', 1, true)";
     let alarms = || String::from_utf8(server.wire().call(&[b"STATEMENT", b"SHOW ALARMS"])).unwrap();
-    // On a busy machine, a script may be cancelled before it gets stuck.
-    let is_refused = || {
-        let reply = eval(&mut server.wire(), stuck);
-        assert!(reply.starts_with(TIMED_OUT) || reply.starts_with("-TRYAGAIN") && reply.contains("stuck"), "{reply}");
+    for count in 1..=2 {
+        // The same source would get the short time limit.
+        let reply = eval(&mut server.wire(), &format!("{stuck} -- {count}"));
+        assert!(reply.starts_with(TIMED_OUT), "{reply}");
         server.wire().exchange("SET other 1; EXISTS k", "+OK; :0");
-        reply.starts_with("-TRYAGAIN") && ["script_stuck", "interrupted: 2"].iter().all(|it| alarms().contains(it))
-    };
-    wait_until("two threads to be stuck", is_refused, alarms);
+        let is_stuck = || ["script_stuck", &format!("interrupted: {count}")].iter().all(|it| alarms().contains(it));
+        wait_until("the thread to be stuck", is_stuck, alarms);
+    }
+    let reply = eval(&mut server.wire(), stuck);
+    assert!(reply.starts_with("-TRYAGAIN") && reply.contains("stuck"), "{reply}");
+    server.wire().exchange("SET other 1; EXISTS k", "+OK; :0");
     assert!(server.wire().say("SLOWLOG GET 128").contains("local s ="));
     server.stop();
     server.assert_verifies();

@@ -143,6 +143,16 @@ impl Cluster {
         Cluster::begin(releases, Addresses::free(), None, None, [options; 3], data)
     }
 
+    /// Like [`Cluster::start_releases`], on a network that can be partitioned.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_releases_with_network(releases: [Release; 3], options: &[&str]) -> Cluster {
+        let addresses = Addresses::free();
+        let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
+        Cluster::begin(releases, addresses, Some(Network::new(addresses)), None, [options; 3], data)
+    }
+
     /// Like [`Cluster::start_on`], with the binary of `release`.
     ///
     /// # Panics
@@ -404,6 +414,26 @@ impl Cluster {
             self.server(leader).resume();
         }
         panic!("replica {replica} did not become the leader: {}", self.tell(()));
+    }
+
+    /// Makes `replica` the leader until the network is healed, by cutting the link between the other two. They cannot
+    /// elect a leader without it, and after a stall it takes over again, because only it reaches all members.
+    ///
+    /// # Panics
+    /// Panics if the cluster was started without a network, or on timeout.
+    pub fn pin_leader(&self, replica: usize) {
+        let followers = others(replica);
+        self.network().cut(followers[0], followers[1]);
+        self.network().cut(followers[1], followers[0]);
+        self.wait_for_leader(replica);
+    }
+
+    /// Waits until all responsive replicas agree that `replica` leads.
+    ///
+    /// # Panics
+    /// Panics on timeout.
+    pub fn wait_for_leader(&self, replica: usize) {
+        wait_until(&format!("replica {replica} to lead"), || self.leader() == replica, || self.tell(()));
     }
 
     /// Returns the rows of a `SHOW` statement, without the header row.

@@ -17,7 +17,10 @@ const SCRIPTS: u64 = 5;
 
 /// Starts a cluster of the previous release, with a large collection of every type.
 fn start(options: &[&str]) -> Cluster {
-    let cluster = Cluster::start_releases([Previous; 3], &[SMALL, PATIENT, options].concat());
+    filled(Cluster::start_releases([Previous; 3], &[SMALL, PATIENT, options].concat()))
+}
+
+fn filled(cluster: Cluster) -> Cluster {
     wait_until_healthy(&cluster);
     fill(cluster.server(1), "large", 0..100);
     cluster
@@ -82,40 +85,42 @@ fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
     cluster.finish();
 }
 
-/// Lets a replica lead, kills it, and restarts it when it has missed enough for a hand-off. Returns whether it still
-/// led when it was killed, and then received a hand-off.
-fn lead_and_recover(cluster: &mut Cluster, replica: usize, progress: &Progress) -> bool {
-    cluster.make_leader(replica);
+/// Lets a replica lead, kills it, and restarts it when it needs a hand-off.
+fn lead_and_recover(cluster: &mut Cluster, replica: usize, progress: &Progress) {
+    cluster.pin_leader(replica);
     progress.wait_for(&REPLICAS, SCRIPTS);
-    let has_led = cluster.leader() == replica;
+    cluster.wait_for_leader(replica);
     cluster.kill9(replica);
+    cluster.network().heal();
     let (log_len, survivors) = (cluster.server(replica).log().len(), others(replica));
     progress.wait_for(&survivors, SCRIPTS);
-    // Donors offer a hand-off if the missed batches name 16,384 keys.
-    let absent: String = (0..200).map(|number| format!(" absent{number}")).collect();
-    let mut wire = cluster.wire(survivors[0]);
-    for _ in 0..90 {
-        assert_eq!(wire.say(&format!("DEL{absent}")), ":0\\r\\n");
-    }
     fill_more(cluster.server(survivors[0]));
+    // With WAL files of 2 MiB, a checkpoint trims all but the last batches, which name at most 65,536 keys. The replica
+    // then cannot replay what it has missed, and asks again if a donor answers late.
+    let absent: String = (0..10_000).map(|number| format!(" absent{number}")).collect();
+    let mut wire = cluster.wire(survivors[0]);
+    for _ in 0..7 {
+        wire.exchange(&format!("DEL{absent}"), ":0");
+    }
+    for survivor in survivors {
+        cluster.checkpoint(survivor);
+    }
     cluster.restart(replica);
     progress.wait_for(&REPLICAS, SCRIPTS);
     wait_until_healthy(cluster);
-    has_led && cluster.server(replica).log()[log_len..].contains("hand-off complete")
+    let log = || cluster.server(replica).log().split_off(log_len);
+    wait_until("the hand-off", || log().contains("hand-off complete"), log);
 }
 
 #[test]
 #[ignore = "slow, and builds the previous release"]
 fn each_release_leads_and_recovers_the_other() {
     let _watchdog = watchdog("each_release_leads_and_recovers_the_other");
-    let mut cluster = start(&[]);
+    let mut cluster = filled(Cluster::start_releases_with_network([Previous; 3], &[SMALL, PATIENT].concat()));
     // One replica is alone with its release, so its followers, its successor and its donors all run the other.
     for (upgraded, alone) in [(1, 1), (2, 3)] {
         switch(&mut cluster, upgraded, Current);
-        under_load(&mut cluster, |cluster, progress| {
-            // On a busy machine, the leader may be deposed, or the donors may answer too late.
-            assert!((0..5).any(|_| lead_and_recover(cluster, alone, progress)));
-        });
+        under_load(&mut cluster, |cluster, progress| lead_and_recover(cluster, alone, progress));
         under_load(&mut cluster, |cluster, _| {
             lose_disk(cluster, alone);
             wait_until_back(cluster, alone);

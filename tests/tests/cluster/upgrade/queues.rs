@@ -69,12 +69,12 @@ fn run_pipelines(cluster: &Cluster, numbers: Range<usize>) {
     }
 }
 
-/// Runs jobs and pipelines in a new cluster, and compares its digests. Returns whether replica 3 led after every step.
-fn run_led_by_replica_3(releases: [Release; 3], workers: &str) -> bool {
-    let mut cluster = Cluster::start_releases(releases, &patient(&["--workers", workers]));
+/// Runs jobs and pipelines in a new cluster, and compares its digests.
+fn run_led_by_replica_3(releases: [Release; 3], workers: &str) {
+    let cluster = Cluster::start_releases_with_network(releases, &patient(&["--workers", workers]));
     assert_eq!(version(cluster.server(2)), 7, "a cluster that both releases found starts at the older version");
-    cluster.make_leader(3);
     wait_until_healthy(&cluster);
+    cluster.pin_leader(3);
     fill(cluster.server(3), "shared", 0..100);
 
     let arguments = format!("--address {} --jobs {JOBS} --step {STEP} --lock 30000", cluster.addresses().client(1));
@@ -83,17 +83,17 @@ fn run_led_by_replica_3(releases: [Release; 3], workers: &str) -> bool {
     let mut load = Load(node.spawn().unwrap());
     adopt(Pid::from_child(&load.0));
     let mut events = BufReader::new(load.0.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let mut has_led = true;
     for first in (0..JOBS).step_by(STEP) {
+        cluster.wait_for_leader(3);
         writeln!(load.0.stdin.as_mut().unwrap()).unwrap();
         run_pipelines(&cluster, first..first + STEP);
         assert_eq!(events.by_ref().filter(|event| event.contains(" added ")).take(STEP).count(), STEP);
-        has_led &= cluster.leader() == 3;
     }
     let summary = events.last().unwrap();
     assert!(summary.contains(&format!(" done added={JOBS} completed={JOBS} failed=0 lost=0 ")), "{summary}");
+    assert!(!cluster.show(3, "SCRIPTS").is_empty(), "replica 3 has run no script");
+    cluster.network().heal();
     cluster.finish();
-    has_led
 }
 
 #[test]
@@ -102,7 +102,6 @@ fn digests_stay_equal_under_bullmq_with_each_release_as_leader() {
     let _watchdog = watchdog("digests_stay_equal_under_bullmq_with_each_release_as_leader");
     // BullMQ connects to replica 1, which forwards its scripts to the other release.
     for (releases, workers) in [([Current, Current, Previous], "1"), ([Previous, Current, Current], "2")] {
-        // On a busy machine, the leader may be deposed.
-        assert!((0..5).any(|_| run_led_by_replica_3(releases, workers)));
+        run_led_by_replica_3(releases, workers);
     }
 }

@@ -10,10 +10,9 @@ check:
 test:
     cargo quick-test
 
-# Run both test tiers. The second needs root and the programs that .ci/run installs.
+# Run the whole second tier. It needs root, and installs the programs that the tests use.
 test-all:
-    cargo test --workspace -- --include-ignored --skip ::solo_
-    cargo test --workspace --tests -- --ignored --test-threads 1 ::solo_
+    .ci/run tests libraries
 
 # Run the demo: load, kill -9, restart, check.
 demo:
@@ -57,6 +56,10 @@ deb:
     SKINK_BUILD_COMMIT=$(git describe --always --dirty || echo unknown) cargo build --profile dist
     shell/packaging/build-deb target/dist/skink target/debian
 
-# Run everything that CI runs.
-ci:
-    bash .ci/run
+# Run what CI runs, or only some of its stages: quick, tests, libraries, lint.
+ci *STAGES:
+    .ci/run {{STAGES}}
+
+# Run the checks that only a release needs: the benchmarks' smoke test and the Debian package, with the `dist` binary.
+release-check:
+    .ci/run release

@@ -1,4 +1,5 @@
-# Runs .ci/run on every change. Checks advisories daily too, because they appear without any change here.
+# Runs each stage of .ci/run as a job, on every change. The release stage runs daily, and so does the check of
+# advisories, because they appear without any change here.
 name: CI
 
 on:
@@ -17,12 +18,17 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  checks:
-    if: github.event_name != 'schedule'
+  stage:
+    name: ${{ matrix.stage }}
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: >-
+          ${{ fromJSON(github.event_name == 'schedule' && '["release"]' || '["quick", "tests", "libraries", "lint"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
     container:
-      # The oldest supported Rust, on the Debian release whose packages .ci/run installs. It includes g++ for Luau.
+      # The oldest supported Rust, on the Debian release whose packages CI installs. It includes g++ for Luau.
       image: rust:1.95-bookworm
       # The tests run as root. They mount file systems on loop devices, create network namespaces and trace processes.
       options: --privileged --init --volume /dev:/dev
@@ -39,7 +45,22 @@ jobs:
       - run: rustup component add clippy rustfmt
       # The checkout belongs to the runner's user, not to root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      # Keeps the compiled dependencies.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stage }}
+      # Keeps the tools and the previous release. Post steps run in reverse order, so this saves them before rust-cache
+      # prunes the target directory.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            target/libraries
+            target/previous-release
+            target/tools
+          key: >-
+            tools-${{ matrix.stage }}-${{ hashFiles('.ci/**', 'tests/build-previous-release', 'tests/install-sidekiq',
+            'tests/src/tools.rs') }}
+      - run: .ci/run ${{ matrix.stage }}
 
   advisories:
     runs-on: ubuntu-24.04

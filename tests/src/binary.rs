@@ -47,10 +47,6 @@ fn build() -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
     // The path is target/PROFILE/deps/TEST, with an extra directory when cross-compiling.
     let profile_folder = test.parent().and_then(Path::parent).expect("tests run from cargo's target directory");
-    let profile = match profile_folder.file_name().and_then(|name| name.to_str()) {
-        None | Some("debug") => "dev",
-        Some(name) => name,
-    };
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // Remove the package variables that cargo set for this test. The build script of `ring` watches them, so it and all
     // its dependents would be rebuilt here and again in the next outer build.
@@ -59,15 +55,16 @@ fn build() -> PathBuf {
             cargo.env_remove(name);
         }
     }
-    // Building a test too makes cargo use the same features as the test build, so only the shell needs compiling. That
-    // includes `testing`, whose switches and constructors the binary does not use.
-    cargo.args(["build", "--workspace", "--bin", "skink", "--test", "tidy"]);
-    if !cfg!(feature = "second-tier") {
-        cargo.args(["--exclude", "skink-benches", "--no-default-features"]);
-    }
+    match profile_folder.file_name().and_then(|name| name.to_str()) {
+        // Building a test too makes cargo use the same features as the test build, so only the shell needs compiling.
+        // That includes `testing`, whose switches and constructors the binary does not use.
+        None | Some("debug") => cargo.args(["build", "--workspace", "--bin", "skink", "--test", "tidy"]),
+        // The binary that users run. In `release`, the demo may have built it already.
+        Some(profile) => cargo.args(["build", "--profile", profile]),
+    };
     let output = cargo
-        .args(["--message-format", "json", "--profile", profile])
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .args(["--message-format", "json"])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())
         .output()

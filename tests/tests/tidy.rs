@@ -244,6 +244,25 @@ fn no_placeholders_or_unexplained_ignores() {
     expect_none("no placeholders, no debug output, no ignored test without a reason", wrong);
 }
 
+/// A renamed test would otherwise leave its group unnoticed, and then fail on a busy machine.
+#[test]
+fn tests_that_run_alone_are_in_a_nextest_group() {
+    let config = fs::read_to_string(root().join(".config/nextest.toml")).expect("the file is there");
+    let in_groups: BTreeSet<String> =
+        config.split("test(=").skip(1).map(|rest| rest.split_once(')').unwrap().0.to_string()).collect();
+    let mut marked = BTreeSet::new();
+    for (path, text) in files("rs") {
+        for test in text.split("\n#[ignore = \"runs alone").skip(1) {
+            // The path is tests/tests/EXECUTABLE/MODULE.rs.
+            let module = path.splitn(4, '/').last().unwrap().trim_end_matches(".rs").replace('/', "::");
+            let name = test.split_once("fn ").unwrap().1.split_once('(').unwrap().0;
+            marked.insert(format!("{module}::{name}"));
+        }
+    }
+    let wrong = marked.symmetric_difference(&in_groups).cloned().collect();
+    expect_none("a test is named in .config/nextest.toml if and only if it is marked as one that runs alone", wrong);
+}
+
 #[test]
 fn every_file_has_module_docs() {
     let is_documented =

@@ -115,8 +115,8 @@ fn run_long_transaction(wire: &mut Wire) {
 
 #[test]
 #[ignore = "runs alone: each call must end within the default time limit"]
-fn solo_work_on_a_backlog_finishes() {
-    let _watchdog = Watchdog::minutes(10, "solo_work_on_a_backlog_finishes");
+fn work_on_a_backlog_finishes() {
+    let _watchdog = Watchdog::minutes(10, "work_on_a_backlog_finishes");
     let mut cluster = Cluster::start(&[]);
     // As in the Kubernetes manifest, where the machine allows it.
     if Cgroup::with_memory(2 << 30).is_some() {
@@ -144,8 +144,8 @@ fn keep_counting(mut wire: Wire, request: &str, must_stop: &AtomicBool, on_reply
 
 #[test]
 #[ignore = "runs alone: a busy machine causes elections"]
-fn solo_large_script_causes_no_election_and_fails_no_writer() {
-    let _watchdog = Watchdog::minutes(10, "solo_large_script_causes_no_election_and_fails_no_writer");
+fn large_script_causes_no_election_and_fails_no_writer() {
+    let _watchdog = Watchdog::minutes(10, "large_script_causes_no_election_and_fails_no_writer");
     let cluster = Cluster::start(&[]);
     cluster.assert_states_equal();
     let elections = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
@@ -191,8 +191,8 @@ fn wait_for_first_record(server: &Server, text: &str) {
 
 #[test]
 #[ignore = "runs alone: each call must end within the default time limit"]
-fn solo_replica_killed_while_it_applies_a_large_script_has_all_or_none() {
-    let _watchdog = Watchdog::minutes(10, "solo_replica_killed_while_it_applies_a_large_script_has_all_or_none");
+fn replica_killed_while_it_applies_a_large_script_has_all_or_none() {
+    let _watchdog = Watchdog::minutes(10, "replica_killed_while_it_applies_a_large_script_has_all_or_none");
     let mut cluster = Cluster::start(&[]);
     let (mut caller, victim) = (cluster.wire(cluster.leader()), cluster.follower());
     send_script(&mut caller, SET_MANY, &["first"]);

@@ -153,8 +153,8 @@ fn collections_are_served_during_a_handoff() {
 /// can be a donor for the other.
 #[test]
 #[ignore = "runs alone: a replica does not wait for a slow donor"]
-fn solo_replicas_restart_after_losing_only_donor() {
-    let _watchdog = Watchdog::minutes(8, "solo_replicas_restart_after_losing_only_donor");
+fn replicas_restart_after_losing_only_donor() {
+    let _watchdog = Watchdog::minutes(8, "replicas_restart_after_losing_only_donor");
     let mut cluster = Cluster::start(THROTTLED);
     let value = "v".repeat(64 << 10);
     let mut wire = cluster.wire(1);
@@ -188,8 +188,8 @@ fn solo_replicas_restart_after_losing_only_donor() {
 
 #[test]
 #[ignore = "runs alone: a replica does not wait for a slow donor"]
-fn solo_full_scan_during_handoff_blocks_no_writes() {
-    let _watchdog = Watchdog::minutes(8, "solo_full_scan_during_handoff_blocks_no_writes");
+fn full_scan_during_handoff_blocks_no_writes() {
+    let _watchdog = Watchdog::minutes(8, "full_scan_during_handoff_blocks_no_writes");
     let mut cluster = Cluster::start(&[THROTTLED, &["--request-timeout-ms", "60000"]].concat());
     let value = "v".repeat(64 << 10);
     let late = cluster.follower();
@@ -212,8 +212,8 @@ fn solo_full_scan_during_handoff_blocks_no_writes() {
 
 #[test]
 #[ignore = "runs alone: a replica does not wait for a slow donor"]
-fn solo_replaced_replica_recovers_by_handoff() {
-    let _watchdog = Watchdog::minutes(5, "solo_replaced_replica_recovers_by_handoff");
+fn replaced_replica_recovers_by_handoff() {
+    let _watchdog = Watchdog::minutes(5, "replaced_replica_recovers_by_handoff");
     let mut cluster = Cluster::start(SMALL);
     let (new, kept) = (3, 1);
     write_round(&mut cluster.wire(kept), 1);
@@ -249,8 +249,8 @@ fn solo_replaced_replica_recovers_by_handoff() {
 
 #[test]
 #[ignore = "runs alone: a busy donor slows a replay to a sixteenth"]
-fn solo_recovery_backlog_is_observable() {
-    let _watchdog = Watchdog::minutes(5, "solo_recovery_backlog_is_observable");
+fn recovery_backlog_is_observable() {
+    let _watchdog = Watchdog::minutes(5, "recovery_backlog_is_observable");
     let mut cluster = Cluster::start(&[SMALL, THROTTLED, &["--recovery", "on-demand"]].concat());
     let late = cluster.follower();
     let checkpoint = cluster.checkpoint(late);

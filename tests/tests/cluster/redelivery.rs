@@ -79,9 +79,9 @@ fn only_single_pops_from_matching_lists_return() {
 }
 
 #[test]
-#[ignore = "a stall would return jobs"]
-fn solo_received_jobs_are_confirmed_however_the_client_continues() {
-    let _watchdog = Watchdog::minutes(5, "solo_received_jobs_are_confirmed_however_the_client_continues");
+#[ignore = "runs alone: a stall would return jobs"]
+fn received_jobs_are_confirmed_however_the_client_continues() {
+    let _watchdog = Watchdog::minutes(5, "received_jobs_are_confirmed_however_the_client_continues");
     let server = Server::start(SMALL);
     let [mut idle, mut waiting, mut half_closed, mut pipelining, mut failing] = [(); 5].map(|()| server.wire());
     idle.exchange(&format!("RPUSH queue:a{}; SET queue:text v", " job".repeat(3006)), ":3006; +OK");
@@ -100,9 +100,9 @@ fn solo_received_jobs_are_confirmed_however_the_client_continues() {
 }
 
 #[test]
-#[ignore = "a stall would return jobs"]
-fn solo_failed_pops_of_another_client_return_no_confirmed_job() {
-    let _watchdog = Watchdog::minutes(5, "solo_failed_pops_of_another_client_return_no_confirmed_job");
+#[ignore = "runs alone: a stall would return jobs"]
+fn failed_pops_of_another_client_return_no_confirmed_job() {
+    let _watchdog = Watchdog::minutes(5, "failed_pops_of_another_client_return_no_confirmed_job");
     let server = Server::start(&[SMALL, &["--io-threads", "1"]].concat());
     server.wire().exchange("SET queue:text v", "+OK");
     for _ in 0..30 {
@@ -125,9 +125,9 @@ fn worker(server: &Server, queue: &str) -> Wire {
 }
 
 #[test]
-#[ignore = "a stall would return jobs"]
-fn solo_planned_restart_returns_nothing() {
-    let _watchdog = Watchdog::minutes(5, "solo_planned_restart_returns_nothing");
+#[ignore = "runs alone: a stall would return jobs"]
+fn planned_restart_returns_nothing() {
+    let _watchdog = Watchdog::minutes(5, "planned_restart_returns_nothing");
     let mut cluster = Cluster::start(SMALL);
     // A leader without deliveries of its own stops during the quiet period of the others.
     let leader = cluster.leader();
@@ -150,9 +150,9 @@ fn solo_planned_restart_returns_nothing() {
 }
 
 #[test]
-#[ignore = "waits for the return delay, and a stall would return other jobs"]
-fn solo_failure_of_another_replica_returns_the_jobs_that_it_may_have_lost() {
-    let _watchdog = Watchdog::minutes(5, "solo_failure_of_another_replica_returns_the_jobs_that_it_may_have_lost");
+#[ignore = "runs alone: a stall would return other jobs"]
+fn failure_of_another_replica_returns_the_jobs_that_it_may_have_lost() {
+    let _watchdog = Watchdog::minutes(5, "failure_of_another_replica_returns_the_jobs_that_it_may_have_lost");
     let mut cluster = Cluster::start(SMALL);
     let leader = cluster.leader();
     let [home, follower] = others(leader)[..] else { unreachable!("there are three replicas") };

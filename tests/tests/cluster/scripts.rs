@@ -97,8 +97,8 @@ fn transfers_survive_partitions() {
 
 #[test]
 #[ignore = "runs alone: the election must end before the sessions time out"]
-fn solo_call_outlasts_a_short_stall_of_the_leader() {
-    let _watchdog = Watchdog::minutes(5, "solo_call_outlasts_a_short_stall_of_the_leader");
+fn call_outlasts_a_short_stall_of_the_leader() {
+    let _watchdog = Watchdog::minutes(5, "call_outlasts_a_short_stall_of_the_leader");
     let cluster = Cluster::start(&patient(&[]));
     cluster.assert_states_equal();
     let old = cluster.leader();

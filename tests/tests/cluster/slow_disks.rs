@@ -69,9 +69,9 @@ fn reads_that_wait_for_the_disk_cause_no_election() {
 }
 
 #[test]
-#[ignore = "needs root to slow down disk writes with a cgroup"]
-fn solo_leader_with_slow_writes_yields() {
-    let _watchdog = Watchdog::minutes(5, "solo_leader_with_slow_writes_yields");
+#[ignore = "runs alone, and needs root to slow down disk writes with a cgroup"]
+fn leader_with_slow_writes_yields() {
+    let _watchdog = Watchdog::minutes(5, "leader_with_slow_writes_yields");
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     // A much lower limit makes the leader miss heartbeats, which causes an ordinary election.
     let groups = [30, 1_000_000].map(|writes_per_second| Cgroup::with_slow_writes(folder.path(), writes_per_second));

@@ -35,9 +35,9 @@ fn run(mut interpreter: Command, program: &'static str) {
 }
 
 #[test]
-#[ignore = "needs Python, pip, Ruby and Sidekiq"]
-fn solo_celery_rq_and_sidekiq_run_jobs() {
-    let _watchdog = Watchdog::minutes(10, "solo_celery_rq_and_sidekiq_run_jobs");
+#[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
+fn celery_rq_and_sidekiq_run_jobs() {
+    let _watchdog = Watchdog::minutes(10, "celery_rq_and_sidekiq_run_jobs");
     let cluster = Cluster::start(SMALL);
     let urls = urls(&cluster);
     let start_all = |url: &str, [celery, rq, sidekiq]: [&str; 3]| {
@@ -57,48 +57,48 @@ fn solo_celery_rq_and_sidekiq_run_jobs() {
 }
 
 #[test]
-#[ignore = "needs Node and npm"]
-fn solo_bullmq_runs_jobs() {
+#[ignore = "runs alone, and needs Node and npm"]
+fn bullmq_runs_jobs() {
     run(node(), "bullmq.js");
 }
 
 #[test]
-#[ignore = "needs Node and npm"]
-fn solo_bullmq_trims_a_backlog_and_adds_a_wide_flow() {
-    let _watchdog = Watchdog::minutes(10, "solo_bullmq_trims_a_backlog_and_adds_a_wide_flow");
+#[ignore = "runs alone, and needs Node and npm"]
+fn bullmq_trims_a_backlog_and_adds_a_wide_flow() {
+    let _watchdog = Watchdog::minutes(10, "bullmq_trims_a_backlog_and_adds_a_wide_flow");
     let cluster = Cluster::start(&[]);
     start(node().arg("bullmq_backlog.js"), &urls(&cluster).join(" ")).finish();
     cluster.finish();
 }
 
 #[test]
-#[ignore = "needs Python and pip"]
-fn solo_django_redis_counts_every_increment() {
+#[ignore = "runs alone, and needs Python and pip"]
+fn django_redis_counts_every_increment() {
     run(python(), "django_cache.py");
 }
 
 #[test]
-#[ignore = "needs Python and pip"]
-fn solo_redis_py_lock_is_exclusive() {
+#[ignore = "runs alone, and needs Python and pip"]
+fn redis_py_lock_is_exclusive() {
     run(python(), "redis_py_lock.py");
 }
 
 #[test]
-#[ignore = "needs Node and npm"]
-fn solo_rate_limiter_allows_exactly_its_limit() {
+#[ignore = "runs alone, and needs Node and npm"]
+fn rate_limiter_allows_exactly_its_limit() {
     run(node(), "rate_limiter.js");
 }
 
 #[test]
-#[ignore = "needs Node and npm"]
-fn solo_socket_io_reaches_all_servers() {
+#[ignore = "runs alone, and needs Node and npm"]
+fn socket_io_reaches_all_servers() {
     run(node(), "socket_io.js");
 }
 
 #[test]
-#[ignore = "needs Node and npm"]
-fn solo_job_queue_example_runs() {
-    let _watchdog = Watchdog::minutes(10, "solo_job_queue_example_runs");
+#[ignore = "runs alone, and needs Node and npm"]
+fn job_queue_example_runs() {
+    let _watchdog = Watchdog::minutes(10, "job_queue_example_runs");
     let cluster = Cluster::start(SMALL);
     let host = cluster.addresses().host(cluster.follower());
     let output = start(node().arg(format!("{EXAMPLES}/job-queue.js")), &host).finish();
@@ -137,9 +137,9 @@ fn bullmq_completes_every_job_while_each_replica_is_killed() {
 }
 
 #[test]
-#[ignore = "needs Node, npm and redis72-server"]
-fn solo_bullmq_finishes_a_queue_imported_from_redis() {
-    let _watchdog = Watchdog::minutes(10, "solo_bullmq_finishes_a_queue_imported_from_redis");
+#[ignore = "runs alone, and needs Node, npm and redis72-server"]
+fn bullmq_finishes_a_queue_imported_from_redis() {
+    let _watchdog = Watchdog::minutes(10, "bullmq_finishes_a_queue_imported_from_redis");
     let (redis, cluster) = (RedisServer::start(), Cluster::start(SMALL));
     let source = format!("redis://{}", redis.wire().stream().peer_addr().unwrap());
     let destination = cluster.addresses().client(cluster.leader());

@@ -140,16 +140,16 @@ fn run_through_failures(options: &[&str]) -> Application {
 }
 
 #[test]
-#[ignore = "needs Python, pip, Ruby and Sidekiq"]
-fn solo_failures_lose_no_job() {
-    let _watchdog = Watchdog::minutes(10, "solo_failures_lose_no_job");
+#[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
+fn failures_lose_no_job() {
+    let _watchdog = Watchdog::minutes(10, "failures_lose_no_job");
     assert_eq!(run_through_failures(&[]).outcome().lost, []);
 }
 
 #[test]
-#[ignore = "needs Python, pip, Ruby and Sidekiq"]
-fn solo_failures_lose_jobs_without_redelivery() {
-    let _watchdog = Watchdog::minutes(10, "solo_failures_lose_jobs_without_redelivery");
+#[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
+fn failures_lose_jobs_without_redelivery() {
+    let _watchdog = Watchdog::minutes(10, "failures_lose_jobs_without_redelivery");
     assert_ne!(run_through_failures(&["--redeliver", "off"]).outcome().lost, []);
 }
 
@@ -163,10 +163,10 @@ fn assert_each_job_ran_once(cluster: &Cluster, application: &mut Application) {
 }
 
 #[test]
-#[ignore = "needs Python, pip, Ruby and Sidekiq"]
-fn solo_planned_restarts_lose_and_repeat_no_job() {
+#[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
+fn planned_restarts_lose_and_repeat_no_job() {
     const LONG_JOBS: usize = 12;
-    let _watchdog = Watchdog::minutes(10, "solo_planned_restarts_lose_and_repeat_no_job");
+    let _watchdog = Watchdog::minutes(10, "planned_restarts_lose_and_repeat_no_job");
     let mut cluster = Cluster::start_with_sentinels(SMALL);
     let mut application = Application::install(&cluster);
     application.start_workers(&Route::Sentinels);
@@ -203,10 +203,10 @@ fn solo_planned_restarts_lose_and_repeat_no_job() {
 }
 
 #[test]
-#[ignore = "needs Python, pip, Ruby and Sidekiq"]
-fn solo_no_job_is_repeated_without_failures() {
+#[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
+fn no_job_is_repeated_without_failures() {
     const JOBS: usize = 10;
-    let _watchdog = Watchdog::minutes(10, "solo_no_job_is_repeated_without_failures");
+    let _watchdog = Watchdog::minutes(10, "no_job_is_repeated_without_failures");
     let cluster = Cluster::start_with_tls(SMALL);
     let plain = Route::Plain { address: cluster.addresses().client(cluster.leader()) };
     let ca = cluster.certificates().path("ca.pem");
@@ -236,9 +236,9 @@ fn solo_no_job_is_repeated_without_failures() {
 }
 
 #[test]
-#[ignore = "needs Ruby and Sidekiq"]
-fn solo_atomic_enqueuer_keeps_the_jobs_that_the_stock_poller_loses() {
-    let _watchdog = Watchdog::minutes(10, "solo_atomic_enqueuer_keeps_the_jobs_that_the_stock_poller_loses");
+#[ignore = "runs alone, and needs Ruby and Sidekiq"]
+fn atomic_enqueuer_keeps_the_jobs_that_the_stock_poller_loses() {
+    let _watchdog = Watchdog::minutes(10, "atomic_enqueuer_keeps_the_jobs_that_the_stock_poller_loses");
     let cluster = Cluster::start_with_sentinels(SMALL);
     let application = Application::install(&cluster);
     let queued = Program::start(&mut application.command(Library::Sidekiq, &Route::Sentinels, "sidekiq_poller.rb"));

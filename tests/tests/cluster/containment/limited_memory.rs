@@ -158,8 +158,8 @@ fn keep_reading(mut wire: Wire, must_stop: &AtomicBool) -> Duration {
 /// replica's write.
 #[test]
 #[ignore = "runs alone, and needs root and a memory cgroup"]
-fn solo_random_large_requests_harm_no_replica() {
-    let test = "solo_random_large_requests_harm_no_replica";
+fn random_large_requests_harm_no_replica() {
+    let test = "random_large_requests_harm_no_replica";
     let seconds = std::env::var("SKINK_RANDOM_SECONDS").map_or(30, |seconds| seconds.parse().unwrap());
     let _watchdog = Watchdog::minutes(10 + seconds / 60, test);
     // The pages of a file system in memory would count against the limit.

@@ -19,9 +19,9 @@ fn is_serving(server: &Server) -> bool {
 }
 
 #[test]
-#[ignore = "slow: a script runs for longer than the return delay"]
-fn solo_long_script_fails_no_other_client() {
-    let _watchdog = Watchdog::minutes(5, "solo_long_script_fails_no_other_client");
+#[ignore = "runs alone: a stall would fail the other clients"]
+fn long_script_fails_no_other_client() {
+    let _watchdog = Watchdog::minutes(5, "long_script_fails_no_other_client");
     let options = ["--request-timeout-ms", "2000", "--metrics-listen", "127.0.0.1:0"];
     let cluster = Cluster::start_with_sentinels(&[SMALL, &options].concat());
     cluster.assert_states_equal();

@@ -114,8 +114,8 @@ fn pipeline_of_slow_calls_is_not_sent_again_for_each_round() {
 
 #[test]
 #[ignore = "runs alone: a busy machine causes elections"]
-fn solo_endless_script_causes_no_election() {
-    let _watchdog = Watchdog::minutes(5, "solo_endless_script_causes_no_election");
+fn endless_script_causes_no_election() {
+    let _watchdog = Watchdog::minutes(5, "endless_script_causes_no_election");
     let cluster = Cluster::start(&[SMALL, PATIENT, &["--script-timeout-ms", "2000"]].concat());
     cluster.assert_states_equal();
     let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
@@ -141,8 +141,8 @@ fn solo_endless_script_causes_no_election() {
 
 #[test]
 #[ignore = "runs alone: a busy machine causes elections"]
-fn solo_follower_kills_an_endless_script_while_writers_wait() {
-    let _watchdog = Watchdog::minutes(5, "solo_follower_kills_an_endless_script_while_writers_wait");
+fn follower_kills_an_endless_script_while_writers_wait() {
+    let _watchdog = Watchdog::minutes(5, "follower_kills_an_endless_script_while_writers_wait");
     let cluster = Cluster::start(SMALL);
     cluster.assert_states_equal();
     let changes = || REPLICAS.map(|replica| cluster.server(replica).info("leader_changes"));
@@ -179,8 +179,8 @@ fn solo_follower_kills_an_endless_script_while_writers_wait() {
 
 #[test]
 #[ignore = "runs alone: a busy machine causes elections"]
-fn solo_kills_and_penalties_belong_to_their_user() {
-    let _watchdog = Watchdog::minutes(5, "solo_kills_and_penalties_belong_to_their_user");
+fn kills_and_penalties_belong_to_their_user() {
+    let _watchdog = Watchdog::minutes(5, "kills_and_penalties_belong_to_their_user");
     let mut users = tempfile::NamedTempFile::new().unwrap();
     writeln!(users, "user default on nopass ~* +@all\nuser admin on >secret +@admin +script|kill").unwrap();
     for name in ["one", "two"] {

@@ -1,0 +1,31 @@
+# shellcheck shell=bash disable=SC2034
+# Sourced by the stages and by install-tools.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+# What install-tools does not take from Debian goes below the target directory.
+tools=$target/tools
+sidekiq=$tools/sidekiq-7.3
+export PATH="$sidekiq/bin:$PATH:$tools/bin" RUBYLIB="$sidekiq/lib"
+
+# `from_conda PACKAGE PROGRAM NAME` puts one program of a conda-forge package on the PATH, as NAME. The package's other
+# programs stay off it, because they would shadow Debian's redis-server and redis-cli.
+from_conda() {
+    if command -v "$3" > /dev/null; then return; fi
+    local prefix=$tools/$3
+    if [ ! -x "$prefix/bin/$2" ]; then
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$1"
+    fi
+    mkdir -p "$tools/bin"
+    ln -sf "$prefix/bin/$2" "$tools/bin/$3"
+}
+
+# The tests that run real client libraries and frameworks, as a nextest filter.
+library_tests='package(=skink-tests) & (test(/^applications::|libraries::/) + test(redis_py) + test(bullmq))'
+
+# Runs the tests that match the filter $1, also those marked `ignore`. Each core gets two tests, because one of them is
+# a simulator with low priority: see the groups in .config/nextest.toml.
+run_tests() {
+    cargo nextest run --workspace --run-ignored all --test-threads $((2 * $(nproc))) --filterset "$1"
+}

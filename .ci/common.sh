@@ -24,8 +24,16 @@ from_conda() {
 # The tests that run real client libraries and frameworks, as a nextest filter.
 library_tests='package(=skink-tests) & (test(/^applications::|libraries::/) + test(redis_py) + test(bullmq))'
 
+# Cargo's options for the second tier. Like the `dev` profile, they optimize a little and keep debug assertions, but they
+# share the dependencies of the `release` build. One codegen unit per crate saves a fifth of the work.
+second_tier=(--workspace --release --config .cargo/checked.toml)
+for crate in engine replication server tests; do
+    second_tier+=(--config "profile.release.package.skink-$crate.opt-level=1")
+    second_tier+=(--config "profile.release.package.skink-$crate.codegen-units=1")
+done
+
 # Runs the tests that match the filter $1, also those marked `ignore`. Each core gets two tests, because one of them is
 # a simulator with low priority: see the groups in .config/nextest.toml.
 run_tests() {
-    cargo nextest run --workspace --run-ignored all --test-threads $((2 * $(nproc))) --filterset "$1"
+    cargo nextest run "${second_tier[@]}" --run-ignored all --test-threads $((2 * $(nproc))) --filterset "$1"
 }

@@ -328,6 +328,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
         fn payload_round_trips(commands in commands(0..50), repeat in 1_usize..20) {
             let commands: Vec<Command> = std::iter::repeat_n(commands, repeat).flatten().collect();
             let mut local = ordered(&commands);
@@ -337,6 +338,7 @@ mod tests {
         }
 
         #[test]
+        #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
         fn large_payload_round_trips_unless_it_is_too_long(commands in commands(0..50)) {
             let commands = [commands, vec![DatabaseCommand::FlushAll.into()]].concat();
             let encode = |max_len| super::encode_large(&Vec::from_iter(&commands), max_len);

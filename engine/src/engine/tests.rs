@@ -267,6 +267,7 @@ fn deletes_during_handoff_survive_running_compaction() {
 
 /// With back-to-back range reads, some cut is pinned at every moment.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn retired_generations_are_kept_only_while_pinned() {
     let folder = tempfile::tempdir().unwrap();
     let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options()).unwrap();
@@ -313,6 +314,7 @@ fn retired_generations_are_kept_only_while_pinned() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn segment_is_compacted_before_reaching_capacity() {
     let folder = tempfile::tempdir().unwrap();
     let engine = open_with_small_segments(&folder.path().join("data"), options());

@@ -71,6 +71,7 @@ proptest! {
     #![proptest_config(Config { cases: 80, ..Config::default() })]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn few_keys(ops in vec(op(12), 1..150)) {
         run(keys(12), ops);
     }

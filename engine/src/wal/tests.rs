@@ -202,6 +202,7 @@ fn frames_round_trip_at_block_and_file_boundaries() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn writes_after_clean_shutdown_are_found() {
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);

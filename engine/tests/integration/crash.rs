@@ -71,11 +71,13 @@ fn for_seeds(test: &'static str, usual: Range<u64>, run: impl Fn(u64) + Sync) {
 const FEW_SEEDS: u64 = 100;
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn few_crashes_lose_no_acknowledged_write() {
     for_seeds("few_crashes_lose_no_acknowledged_write", 0..FEW_SEEDS, runs::crashes);
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn few_bit_flips_are_detected_or_harmless() {
     for_seeds("few_bit_flips_are_detected_or_harmless", 0..FEW_SEEDS, flips::flips);
 }
@@ -93,6 +95,7 @@ fn bit_flip_is_detected_or_harmless() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn same_seed_is_deterministic() {
     let trace = |seed| {
         let mut random = StdRng::seed_from_u64(seed);

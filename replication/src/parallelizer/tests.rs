@@ -17,6 +17,7 @@ proptest! {
 
     /// Tags wrap at 2^30 and 2^31, so the test starts a few commands before a wraparound.
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn table_is_exact(plan in model::plan(), before_wrap in 0_u64..40, wraps in 0_u64..3) {
         let start = ((wraps + 1) << 31) - before_wrap;
         Model::run(&plan, table(start), Exactness::Command)?;

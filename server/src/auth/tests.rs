@@ -106,6 +106,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn granted_range_has_no_key_outside_the_pattern(
         own in r"(a|b|\*|\?|\\|\[ab\]){0,2}\*?",
         glob in proptest::option::of(r"(a|b|\*|\?|\\){0,3}"),

@@ -284,6 +284,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn largest_history_fits_and_an_oversized_database_is_rewritten() {
         use Kind::{
             Alarm, Backup, BackupFinished, Checkpoint, Command, Election, Membership, Recovery, Redelivery, Server,

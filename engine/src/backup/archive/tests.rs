@@ -150,6 +150,7 @@ fn archive_is_kept_while_retention_is_off() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn power_cut_at_any_step_leaves_no_gap() {
     for changes in 0.. {
         let replica = Replica::new(changes);
@@ -315,6 +316,7 @@ fn remote_backup_fetches_only_new_history_and_skips_corrupt_spans() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn interrupted_remote_backup_keeps_its_history() {
     for changes in 0.. {
         let (replica, (remote, disk, _)) = (Replica::new(1), environment(changes, 4 << 20));

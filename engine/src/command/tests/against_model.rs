@@ -14,6 +14,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4 * ProptestConfig::default().cases))]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn replies_and_state_match_model(records in records(), steps in history(1..=60)) {
         let (mut state, mut model) = (MapState::from(records.clone()), Model::from(records));
         for Step { command, context } in &steps {

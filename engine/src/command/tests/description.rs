@@ -20,6 +20,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2 * ProptestConfig::default().cases))]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn descriptions_are_true(records in records(), steps in history(1..=60)) {
         let mut state = MapState::from(records);
         for step in &steps {

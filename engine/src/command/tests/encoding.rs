@@ -267,6 +267,7 @@ fn delivery_record_keeps_its_encoding() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn every_variant_has_a_sample() {
     let variants = |command: &Command| {
         let text = format!("{:?}", command.action);

@@ -26,6 +26,7 @@ fn delete(limit: u32) -> Command {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn too_many_matches_delete_nothing() {
     let (mut session, mut model) = (Session::new(), Model::new());
     let mut run = |command: Command| {
@@ -136,6 +137,7 @@ fn every_kind_of_reply_counts_its_data() {
 
 proptest! {
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn every_effect_and_reply_is_charged_once(records in records(), commands in vec(single_command(), 40)) {
         let (state, context) = (MapState::from(records), Session::new().context);
         for command in &commands {
@@ -175,6 +177,7 @@ fn passing_deleted_keys_again_counts_as_work() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn listing_is_bounded_by_count() {
     let list = DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)).into();
     let reply = |count| evaluate(&list, &Keys(count), Session::new().context).unwrap().reply;

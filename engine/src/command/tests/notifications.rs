@@ -15,6 +15,7 @@ fn enable_all() -> Command {
 
 proptest! {
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn events_report_the_changes_of_the_model(steps in history(1..=60)) {
         let (mut state, mut model) = (MapState::new(), Model::new());
         state.execute(&enable_all(), steps[0].context);

@@ -44,6 +44,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 2))]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn open_trees_change_nothing(steps in history(1..=150), shortages in vec((0..16_usize, 0..12_u64), 150)) {
         let mut comparison = Comparison::default();
         for (step, (kind, left)) in steps.iter().zip(shortages) {
@@ -57,6 +58,7 @@ proptest! {
 
     /// A node that becomes the root, and later a child again, must still be paid for.
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn tree_that_grows_and_shrinks_pays_for_every_node(moves in vec((0..2_usize, -3..=3_i64), 200)) {
         let mut comparison = Comparison::default();
         let context = Context { revision: Revision::from_raw(1), now_ms: 0, max_value_len: MAX_VALUE_LEN };

@@ -255,6 +255,7 @@ fn oversized_reply_cancels_transaction() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn excessive_rewriting_cancels_transaction() {
     let mut session = Session::new();
     let len = MAX_WRITTEN_LEN / 16;

@@ -205,6 +205,7 @@ fn a_million_small_elements_are_within_the_limits() {
 proptest! {
     /// T4, and that no command leaks a node of a tree that still has its head.
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn every_node_is_reachable_or_has_an_orphaned_anchor(steps in history(1..=60)) {
         let mut state = MapState::new();
         steps.iter().for_each(|step| drop(state.execute(&step.command, step.context)));

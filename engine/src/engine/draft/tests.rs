@@ -167,6 +167,7 @@ fn drafted_effects_are_bounded_for_the_whole_draft() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn call_beyond_any_limit_of_a_transaction_logs_only_its_last_record() {
     let engine = open(1 << 20);
     let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();

@@ -47,6 +47,7 @@ impl Rewritten {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn evenly_rewritten_segments_compact_staggered() {
     let (segments, keys, step) = (16, 6400, 100);
     let rewritten = Rewritten::new(segments, keys);
@@ -153,6 +154,7 @@ fn compaction_finishes_despite_hot_large_value() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn tombstones_slowing_range_reads_are_compacted() {
     let rewritten = Rewritten::new(1, 1000);
     for number in 0..1000 {

@@ -158,6 +158,7 @@ fn spare_files_do_not_cause_rejected_writes() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn deletes_free_space_on_full_disk() {
     const LEN: usize = 5_000;
     let (engine, disk) = open(16);

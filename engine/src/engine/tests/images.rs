@@ -151,6 +151,7 @@ fn corruption_during_refresh_does_not_fail_checkpoint() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn large_delta_refreshes_without_awaiting_checkpoint() {
     let mut one = One::open(&environment(1, 64 << 20).0);
     one.write(0..10, 120);

@@ -421,6 +421,7 @@ fn newer_state_is_not_replaced() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn compaction_runs_concurrently_with_installs() {
     let folder = tempfile::tempdir().unwrap();
     let open = |name: &str| Engine::open(Environment::real(), &folder.path().join(name), options()).unwrap();

@@ -128,6 +128,7 @@ fn low_space_startup_removes_obsolete_files_immediately() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn obsolete_files_are_removed_lazily_without_name_clashes() {
     let mut rounds = Rounds::new();
     rounds.compact();
@@ -174,6 +175,7 @@ fn evicted_checkpoint_names_are_unique_across_restarts() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn checkpoint_removal_resumes_after_power_cut() {
     let mut rounds = Rounds::with_retired();
     for steps in [0, 1, 20] {

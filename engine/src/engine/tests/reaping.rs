@@ -190,6 +190,7 @@ fn space_returns_after_deletion() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn disk_use_of_a_queue_levels_off() {
     // 10 MB pass through a queue that holds at most 300 KB.
     for backlog in [0, 1000] {

@@ -231,6 +231,7 @@ proptest! {
     #![proptest_config(Config { cases: 100, ..Config::default() })]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn restored_state_continues_from_cut(
         before in history(1..=60), mut after in history(1..=30), with_images in proptest::bool::ANY
     ) {

@@ -91,6 +91,7 @@ fn value_len_times_out_on_locked_segment() {
 
 /// Each list has nodes in every segment, so holding one segment's lock while waiting for another would deadlock.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn concurrent_commands_on_trees_see_whole_states() {
     const LEN: u8 = 200;
     let folder = tempfile::tempdir().unwrap();

@@ -113,6 +113,7 @@ fn torn_end_is_truncated_and_writing_resumes() {
 
 /// The scan's result is the same however the WAL index is corrupted.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn corrupt_outline_costs_only_time() {
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);

@@ -40,6 +40,7 @@ fn flip(log: &Log, at: LogPosition, from: LogPosition, was_clean: bool, random: 
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn bit_flip_in_earlier_write_is_reported() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -58,6 +59,7 @@ fn bit_flip_in_earlier_write_is_reported() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn bit_flip_in_sealed_write_is_reported() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -75,6 +77,7 @@ fn bit_flip_in_sealed_write_is_reported() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn bit_flip_after_clean_shutdown_is_reported() {
     // Writes made after a graceful shutdown are searched as thoroughly as any others.
     for seed in 0..60 {
@@ -166,6 +169,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn transient_bad_read_does_not_truncate_wal() {
     for seed in 0..10 {
         let mut log = Log::create(seed);

@@ -141,6 +141,7 @@ fn power_cut_leaves_only_whole_writes() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn recovered_unsynced_write_survives_next_power_cut() {
     // The process dies between a write and its sync. The next process finds the write and builds on it, so it must make
     // it durable. That write may be the one that ends a file.

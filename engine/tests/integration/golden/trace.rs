@@ -19,6 +19,7 @@ const EVENTS: &str = "copy_to del expire expired move_from move_to new persist r
     xgroup-setid xsetid xtrim";
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn version_7_reproduces_its_trace() {
     assert_eq!(replay(ClusterVersion::V7), EVENTS.split(' ').map(String::from).collect());
     // Reaching these limits takes too long.

@@ -39,6 +39,7 @@ fn writes_resume_after_slow_checkpoint() {
 
 /// All replicas are up and reads work; only writes cannot be ordered.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn stuck_checkpoint_reports_overload_not_lost_quorum() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "before");

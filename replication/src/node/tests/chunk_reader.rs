@@ -69,6 +69,7 @@ fn donor_serves_while_chunk_is_being_read() {
 
 /// The next donor would restart from the first segment, and its disk may be just as slow.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn slow_donor_is_kept_and_hung_donor_dropped() {
     let mut cluster = missed(&busy(1000));
     let threads = [1, 2].map(|number| with_thread(&mut cluster, number));

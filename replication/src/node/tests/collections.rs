@@ -116,6 +116,7 @@ fn point_read_fetches_one_node_per_level_unless_it_is_unchanged() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn wide_commands_fetch_a_level_per_round_trip() {
     let singles = || (0..200).map(|field| set("new", field..field + 1)).collect();
     let copy =

@@ -56,6 +56,7 @@ fn assert_witness_stops(cluster: &mut Cluster, roles: &Roles) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn replica_that_differs_from_the_majority_stops() {
     for mode in [RecoveryMode::Classic, RecoveryMode::Handoff] {
         // The majority has decided nothing new, less than was lost, or more.
@@ -70,6 +71,7 @@ fn replica_that_differs_from_the_majority_stops() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn divergence_is_found_without_log_overlap() {
     let (mut cluster, roles) = roll_back(RecoveryMode::Handoff, 3, true);
     (0..1100).for_each(|number| cluster.put(roles.absent, &format!("new/{}", number % 10)));

@@ -53,6 +53,7 @@ fn hot_key_replays_few_commands_after_a_crash() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn only_a_hot_key_causes_an_early_checkpoint_even_with_retention() {
     for (keys, retention) in [(50, None), (1, Some(Duration::from_secs(7 * 86_400)))] {
         let mut cluster = start(1, RecoveryMode::OnDemand);

@@ -215,6 +215,7 @@ fn change_checkpoint(cluster: &mut Cluster, number: u8, end: &str, change: fn(&m
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn donor_with_corrupt_checkpoint_stops_when_safe() {
     for damaged in [1, 2] {
         let mut cluster = far_behind();
@@ -229,6 +230,7 @@ fn donor_with_corrupt_checkpoint_stops_when_safe() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn sole_donor_replaces_checkpoint_with_bad_manifest() {
     for is_gone in [false, true] {
         let mut cluster = far_behind();
@@ -249,6 +251,7 @@ fn sole_donor_replaces_checkpoint_with_bad_manifest() {
 
 /// Simulates compaction having replaced the corrupt file since. Only the recipient detects a flipped bit.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn sole_donor_replaces_checkpoint_with_corrupt_segments() {
     let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(5), |bytes| bytes[4200] ^= 1];
     for change in changes {

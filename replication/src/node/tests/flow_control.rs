@@ -69,6 +69,7 @@ fn slowest_replica_lag_is_bounded() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn recovering_replica_gets_thirty_second_grace() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -93,6 +94,7 @@ fn recovering_replica_gets_thirty_second_grace() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn recovering_replica_with_slow_intake_throttles_leader() {
     let (mut cluster, leader) = cluster(Bound::Window);
     let (well, late) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -123,6 +125,7 @@ fn follower_reports_drained_backlog_without_tick() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn dead_or_hung_follower_does_not_throttle() {
     for is_gone in [true, false] {
         let (mut cluster, leader) = cluster(Bound::Window);
@@ -151,6 +154,7 @@ fn beside_one_that_says(cluster: &mut Cluster, leader: u8, condition: Condition,
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn follower_with_full_disk_does_not_throttle() {
     let held = [Condition::Serving, Condition::DiskFull].map(|condition| {
         let (mut cluster, leader) = cluster(Bound::Window);
@@ -168,6 +172,7 @@ fn follower_that_idles_leader_is_eventually_ignored() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn replaying_leader_does_not_throttle_itself() {
     let (mut cluster, leader) = cluster(Bound::Neither);
     for number in 1..=3 {
@@ -201,6 +206,7 @@ fn run_into_debt(cluster: &mut Cluster, number: u8) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn storage_debt_of_quorum_throttles_writes_but_not_checkpoints() {
     let (mut cluster, leader) = cluster(Bound::Neither);
     let (one, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);

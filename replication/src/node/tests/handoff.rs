@@ -286,6 +286,7 @@ fn refusing_donor_is_replaced_by_other_peer() {
 /// Two of three replicas recover at once, and their donor fails mid-transfer. Neither can be the other's donor, but
 /// together they have all the data.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn replicas_restart_from_own_checkpoints_without_donor() {
     let mut cluster = missed(&busy(900));
     cluster.check_equal(&[1, 2, 3]);
@@ -485,6 +486,7 @@ fn backlog_after_handoff_is_replayed() {
 
 /// Keys that the recovering replica already has cost only their hashes, so many fit in one chunk.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn chunks_cover_more_keys_when_little_changed() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &(0..2000).map(|number| format!("old/{number}")).collect::<Vec<_>>());

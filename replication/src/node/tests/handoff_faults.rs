@@ -85,6 +85,7 @@ fn no_read_ahead_during_handoff() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn peer_checkpoints_do_not_block_requests() {
     let mut cluster = begun();
     for _ in 0..8 {
@@ -115,6 +116,7 @@ fn checkpoint_requested_during_handoff_is_not_reproposed_forever() {
 
 /// No replica still has the headers after the cut, and the donor has released its pin.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn interrupted_handoff_resumes_from_later_cut() {
     let mut cluster = begun();
     cluster.power_cut(3);
@@ -203,6 +205,7 @@ fn full_disk_keeps_handoff_sessions_open() {
 
 /// The commands already executed on the key are also in the next donor's cut.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn hot_key_commands_execute_once_across_donor_failover() {
     let mut cluster = begun();
     let increment = |key: String| Command::from(StringCommand::Increment { key: key.into(), by: 1 });

@@ -50,6 +50,7 @@ fn most_in_a_cycle(cluster: &mut Cluster, of: impl Fn(&mut Cluster) -> u64) -> u
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn wide_read_pulls_keys_in_bounded_groups() {
     let mut cluster = back_after(Command::from(KeyspaceCommand::Delete { keys: vec![key(0).into()] }));
     let touches = cluster.touches_all(&(0..5000).map(key).collect::<Vec<_>>());
@@ -61,6 +62,7 @@ fn wide_read_pulls_keys_in_bounded_groups() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn missed_flush_deletes_keys_in_bounded_groups() {
     let mut cluster = back_after(Command::from(DatabaseCommand::FlushAll));
     let most = most_in_a_cycle(&mut cluster, |cluster| cluster.node(3).core.cx.engine.store().key_count());

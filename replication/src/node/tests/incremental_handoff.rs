@@ -48,6 +48,7 @@ fn rejoin(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn unchanged_keys_are_not_listed() {
     let mut cluster = missed();
     // The hand-off would never end if it needed a full listing.
@@ -58,6 +59,7 @@ fn unchanged_keys_are_not_listed() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn deletions_apply_after_tombstones_are_collected() {
     let mut cluster = missed();
     // Vary the length, or the values would be updated in place.
@@ -76,6 +78,7 @@ fn deletions_apply_after_tombstones_are_collected() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn deletions_before_donor_restart_apply() {
     let mut cluster = missed();
     for number in [1, 2] {
@@ -91,6 +94,7 @@ fn deletions_before_donor_restart_apply() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn donor_sending_invalid_deletions_is_dropped() {
     for (segment, times) in [(1, 1), (0, 20_000)] {
         let mut cluster = missed();

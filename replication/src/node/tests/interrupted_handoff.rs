@@ -57,6 +57,7 @@ fn complete(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn interruptions_do_not_add_to_startup_work() {
     let mut cluster = stuck();
     let mut bytes = Vec::new();
@@ -71,6 +72,7 @@ fn interruptions_do_not_add_to_startup_work() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn full_scan_starts_at_last_fast_forward() {
     let mut cluster = stuck();
     let mut bytes = Vec::new();
@@ -90,6 +92,7 @@ fn full_scan_starts_at_last_fast_forward() {
 /// Cuts the power after each of the first cycles: before the donor's answer, between the two durable writes of the
 /// fast-forward, and after them.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn power_cuts_while_resuming_keep_promise_and_log() {
     let mut cluster = stuck();
     for cycles in 0..6 {

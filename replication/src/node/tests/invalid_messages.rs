@@ -33,6 +33,7 @@ fn invalid_message_ends_session_and_logs_once() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn unsolicited_donor_data_is_rejected() {
     // Each case: the key that the donor claims was requested, the key it sends, and whether that is newer than its cut.
     for (asked, given, is_later) in

@@ -50,6 +50,7 @@ fn serve(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn handoff_after_partition_loses_no_replies() {
     let mut cluster = healed(usize::MAX);
     let removed = cluster.execute(3, Command::from(KeyspaceCommand::Delete { keys: vec!["gone".into()] }));
@@ -63,6 +64,7 @@ fn handoff_after_partition_loses_no_replies() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn small_backlog_is_replayed_without_handoff() {
     let mut cluster = healed(2 * MISSED);
     serve(&mut cluster);
@@ -70,6 +72,7 @@ fn small_backlog_is_replayed_without_handoff() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn held_batches_resume_when_peers_disconnect() {
     let mut cluster = healed(usize::MAX);
     let mut answers = vec![append(&mut cluster, "busy/7")];

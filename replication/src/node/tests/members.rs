@@ -173,6 +173,7 @@ fn readded_replica_needs_new_disk() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn power_loss_around_stop_sign_loses_nothing() {
     for ticks in 0..12 {
         let (mut cluster, mut keys) = cluster(3);

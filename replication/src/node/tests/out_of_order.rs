@@ -37,6 +37,7 @@ fn wide_command_is_processed_once() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn cycle_loads_fewer_batches_when_they_are_large() {
     let put = Command::from(Put::new(PutMode::Upsert, "hot", vec![1; 1000]));
     let mut cluster = back_after(|cluster| (0..60).for_each(|_| drop(replies(cluster, 1, vec![put.clone(); 1100]))));

@@ -12,6 +12,7 @@ fn until_all_are_ready(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn replacing_each_disk_once_the_others_are_ready_loses_nothing() {
     for mode in [RecoveryMode::Classic, RecoveryMode::Speedy, RecoveryMode::OnDemand, RecoveryMode::Handoff] {
         // A replay, and a hand-off.
@@ -74,6 +75,7 @@ fn new_disks_in_the_majority_are_reported_even_while_a_member_is_down() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn erasing_the_last_complete_copy_is_reported() {
     let mut cluster = Cluster::of(3, RecoveryMode::Handoff);
     write(&mut cluster, &busy(900));

@@ -25,6 +25,7 @@ fn busy(count: usize) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn read_waits_only_for_its_own_keys() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "quiet");
@@ -49,6 +50,7 @@ fn read_waits_only_for_its_own_keys() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn write_overtakes_old_commands_on_other_keys() {
     let mut cluster = Cluster::new(3);
     let keys = busy(1000);
@@ -127,6 +129,7 @@ fn partial_batch_executes_once_after_abandoning_clients() {
 /// A read that sees a write must see everything acknowledged before that write was sent, even if it executed out of
 /// order.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn whole_state_read_sees_consistent_prefix() {
     let mut cluster = Cluster::new(3);
     let keys = busy(3000);
@@ -206,6 +209,7 @@ fn earlier_read_does_not_see_later_reads_dependencies() {
 
 /// The key has so many old commands that the remaining ones are not searched for on every attempt.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn read_of_hot_key_is_answered() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &vec!["one".to_owned(); 1500]);
@@ -227,6 +231,7 @@ fn read_of_hot_key_is_answered() {
 
 /// Out-of-order execution can resume in the next cycle, so a later state is not valid for a multi-key read.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn read_callback_provides_suitable_view() {
     let mut cluster = Cluster::new(3);
     cluster.put(1, "quiet");
@@ -271,6 +276,7 @@ fn read_callback_provides_suitable_view() {
 
 /// The write has been ordered, so the error must not blame a lost quorum.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn write_timeout_during_replay_reports_catching_up() {
     let mut cluster = Cluster::new(3);
     let keys = busy(400);
@@ -288,6 +294,7 @@ fn write_timeout_during_replay_reports_catching_up() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn read_timeout_during_replay_is_retryable() {
     let mut cluster = Cluster::new(3);
     missed(&mut cluster, &busy(400));
@@ -439,6 +446,7 @@ fn one_batch_per_slice_until_segments_are_installed() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn restored_quorum_is_noticed_after_many_reads() {
     let mut cluster = Cluster::new(3);
     cluster.put(3, "one");

@@ -26,6 +26,7 @@ fn one_of_four_missed_much() -> Cluster {
 
 /// The checkpoint was admitted based on the free space at the time, and nothing is compacted during a hand-off.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn obsolete_handoff_leaves_disk_space_to_checkpoint() {
     let mut cluster = missed(&[]);
     cluster.kill(3);

@@ -54,6 +54,7 @@ fn answer_before_header_write_survives_power_loss() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn segments_come_from_donor_when_checkpoint_is_unusable() {
     for loses_disk in [false, true] {
         let mut cluster = away(2000);

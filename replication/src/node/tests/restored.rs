@@ -52,6 +52,7 @@ fn check_end(cluster: &mut Cluster) {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn serves_and_survives_power_loss_before_copying() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = restored(&old_keys(), recovery);
@@ -93,6 +94,7 @@ fn membership_can_change_before_copying() {
 
 /// R3.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn segments_in_backup_are_not_donated() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = restored(&old_keys(), recovery);

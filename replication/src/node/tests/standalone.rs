@@ -116,6 +116,7 @@ fn executes_each_once(reads_ahead: bool) {
 
 /// Keys that look expired in an old state are removed by the sweeps already in the log.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn no_sweep_during_replay() {
     let mut cluster = Cluster::new(1);
     cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;

@@ -23,6 +23,7 @@ fn ballots(cluster: &mut Cluster, writer: u8, ticks: usize) -> usize {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn fully_connected_replica_takes_over_once() {
     for members in [3, 5] {
         let (mut cluster, _) = cluster(members);
@@ -87,6 +88,7 @@ fn one_needs_a_checkpoint() -> (Cluster, u8, u8) {
 
 /// The peers' promises are useless to the candidate until it has that checkpoint.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn candidate_with_full_disk_does_not_block_election() {
     let (mut cluster, leader, behind) = one_needs_a_checkpoint();
     cluster.leave_free(behind, 1 << 20);
@@ -101,6 +103,7 @@ fn candidate_with_full_disk_does_not_block_election() {
 
 /// Each Prepare would be answered by a promise with a full sync, and would make the candidate look like a leader.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn candidate_awaiting_checkpoint_does_not_repeat_prepare() {
     let (mut cluster, _, behind) = one_needs_a_checkpoint();
     cluster.loses = Some(|message| matches!(message, PeerMessage::Transfer(_)));

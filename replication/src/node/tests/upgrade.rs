@@ -106,6 +106,7 @@ fn client_command_of_newer_version_is_refused_until_finalization() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn replica_that_misses_finalization_gets_version_with_state() {
     for recovery in RecoveryMode::ALL {
         let mut cluster = unfinalized(3, recovery);

@@ -146,6 +146,7 @@ impl Bench {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn parallel_execution_matches_sequential() {
     for (seed, kind) in (0_u64..).zip(KINDS) {
         for (workers, inline_below_ns) in [(0, 0), (1, 0), (2, 0), (2, 2_000), (4, 0), (4, u64::MAX)] {

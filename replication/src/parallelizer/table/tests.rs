@@ -53,6 +53,7 @@ impl Feed {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn million_commands_fit_32_mib_and_free_memory() {
     for with_reads in [false, true] {
         let mut feed = Feed::starting_at(0);

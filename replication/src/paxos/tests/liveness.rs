@@ -79,6 +79,7 @@ fn keeps_lead(cluster: &mut Cluster, leader: usize, survivors: &[usize]) -> bool
 
 /// The founder with the highest number wins the first round.
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn first_leader_is_not_deposed() {
     for ticks in offsets() {
         for survivors in [&ALL[..], &[0, 2], &[1, 2]] {
@@ -91,6 +92,7 @@ fn first_leader_is_not_deposed() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn leader_that_regains_its_quorum_is_not_deposed() {
     for ticks in offsets() {
         for survivors in [&ALL[..], &[0, 2], &[1, 2]] {

@@ -326,6 +326,7 @@ const WRITES: &str = "RPUSH a x, RPUSH b x, RPUSH a x y z, RPUSH b x y, LPOP a, 
 
 proptest! {
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn no_wake_up_is_lost(actions in vec((0..24, 0..6_u64, any::<u8>()), 0..300)) {
         let mut world = World::with(&[]);
         for (action, id, choice) in actions.into_iter().chain([(0, 0, 0)]) {

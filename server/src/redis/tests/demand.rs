@@ -61,6 +61,7 @@ fn command(line: &str) -> Command {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn estimate_covers_the_written_bytes() {
     let options =
         EngineOptions { segments: 4, log_file_len: 2 << 20, max_value_len: MAX_VALUE_LEN as u32, ..Default::default() };

@@ -272,6 +272,7 @@ fn memory_limit_ignores_garbage() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn conversions_count_toward_the_memory_limit() {
     with_vm(|vm| {
         let bombs = [
@@ -380,6 +381,7 @@ fn shared_and_cyclic_values_are_bounded() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn deep_nesting_does_not_overflow_the_stack() {
     with_vm(|vm| {
         expect(vm, "local function f() redis.call('echo', 1) f() end f()", "stack overflow script: SHA");

@@ -183,6 +183,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
         fn one_cell_has_each_point_on_the_border(all in vec((degrees(180.0), degrees(MAX_LATITUDE)), 12)) {
             let all = Vec::from_iter(all.into_iter().map(|(east, north)| Point::new(east, north).unwrap()));
             for (center, score) in all.iter().flat_map(|center| all.iter().map(|point| (*center, point.score()))) {

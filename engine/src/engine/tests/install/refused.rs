@@ -126,6 +126,7 @@ fn receive_changed(
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn corrupt_transfer_is_rejected() {
     let (mut donor, receiver) = (Replica::new(1), receiver(2));
     donor.write(0..90, "value");
@@ -210,6 +211,7 @@ fn donor_from_another_cluster_is_rejected() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn full_disk_preserves_old_state() {
     let donor = donor();
     let pinned = donor.engine.checkpoints().newest_checkpoint().unwrap();

@@ -78,6 +78,7 @@ fn checkpoint_copies_remaining_segments() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn power_cut_loses_no_backup_data() {
     let mut left = Vec::new();
     for changes in 0.. {
@@ -128,6 +129,7 @@ fn live_checkpoint_is_rejected_as_source() {
 }
 
 #[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn power_cut_does_not_resurrect_partial_files() {
     let (environment, disk, model) = with_backup(10);
     for changes in 0..60 {
@@ -256,6 +258,7 @@ proptest! {
     #![proptest_config(Config { cases: 60, ..Config::default() })]
 
     #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn backup_backed_segments_match_model(steps in history(1..=60), copied in 0_usize..4, at in 0_usize..60) {
         let (environment, _, mut model) = with_backup(8);
         restore(&environment).unwrap();

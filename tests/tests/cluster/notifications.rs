@@ -97,7 +97,7 @@ fn flags_hold_everywhere_and_after_a_restart_or_a_restore() {
 /// The regular sweep starts when the first key gets an expiry, and visits at most 40,000 keys a second, in the order of
 /// `SCAN`. So it needs five seconds to reach the last keys, and finds an expired key that nobody reads before them.
 #[test]
-#[ignore = "slow: takes several seconds"]
+#[ignore = "runs alone: the reads must come before the sweep"]
 fn expired_keys_that_are_read_overtake_the_sweep() {
     let _watchdog = Watchdog::minutes(10, "expired_keys_that_are_read_overtake_the_sweep");
     let cluster = start();

@@ -118,6 +118,16 @@ pub(super) fn join(
     // Lock the directory: the wait can take days, and the cluster must be founded on the contents read now.
     let _held = (!is_of_a_cluster(environment, root)).then(|| Directory::take(environment, root)).transpose()?;
     let (mut label, restored) = read_label(environment, root, cluster)?;
+    if is_unconfirmed_join(environment, root, &label) {
+        if label.is_founder() {
+            return Err(Fault::Refused(format!(
+                "{} was interrupted while it founded its cluster: remove the folder, which holds no data, and start \
+                 again",
+                root.display()
+            )));
+        }
+        label = Label { founding: None, incarnation: FOUNDERS_INCARNATION, joined: None, ..label };
+    }
     let max_value_len = restored.map_or(options.engine.max_value_len, |restored| restored.wish.max_value_len);
     if let Some(restored) = restored.filter(|restored| restored.wish.max_value_len > MAX_CLUSTERED_VALUE_LEN) {
         return Err(Fault::Refused(format!(
@@ -132,15 +142,6 @@ pub(super) fn join(
         return Err(Fault::Refused(format!(
             "a cluster supports values of up to {} MiB: lower --max-value-mb",
             MAX_CLUSTERED_VALUE_LEN >> 20
-        )));
-    }
-    // Release 0.4.0 may have written this label, without proof that the cluster is finalized.
-    if label.founding.as_ref().is_some_and(|founding| founding.version.is_none())
-        && !Directory::at(root).has_format(environment)?
-    {
-        return Err(Fault::Refused(format!(
-            "{} was interrupted while it joined its cluster: remove the folder, which holds no data, and start again",
-            root.display()
         )));
     }
     let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;
@@ -231,7 +232,15 @@ fn members(cluster: &ClusterOptions) -> Vec<ReplicaId> {
 
 /// Returns whether a data directory already belongs to a cluster. If not, startup waits for the peers.
 pub(super) fn is_of_a_cluster(environment: &Environment, root: &Path) -> bool {
-    intact_label(environment, root).is_some_and(|label| label.founding.is_some())
+    intact_label(environment, root)
+        .is_some_and(|label| label.founding.is_some() && !is_unconfirmed_join(environment, root, &label))
+}
+
+/// Returns whether a replica stopped before it created its files, in a cluster that may still be at version 6. Release
+/// 0.4.0 writes such a label without proof that the cluster is finalized, so the peers must be asked again.
+fn is_unconfirmed_join(environment: &Environment, root: &Path, label: &Label) -> bool {
+    label.founding.as_ref().is_some_and(|founding| founding.version.is_none())
+        && matches!(Directory::at(root).has_format(environment), Ok(false))
 }
 
 /// Returns whether a data directory belongs to a cluster that was founded without it.

@@ -4,6 +4,7 @@ use super::{Snapshot, stop_safety};
 use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::commands::upgrade;
 use crate::terminal::table::{self, Column};
+use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE};
 use std::fmt::Write;
 
 const COLUMNS: [Column; 8] = [
@@ -55,7 +56,8 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
     if snapshot.is_upgrade_pending
         && let Some(version) = snapshot.cluster_version
     {
-        let _ = writeln!(text, "upgrade unfinished at cluster version {version}; {}", upgrade::ADVICE);
+        let advice = if version < ClusterVersion::OLDEST.into() { FINALIZE_ADVICE } else { upgrade::ADVICE };
+        let _ = writeln!(text, "upgrade unfinished at cluster version {version}; {advice}");
     }
     text.push_str(&stop_safety::line(&snapshot.stop_safety));
     let _ = writeln!(text, "{}", summary(snapshot));

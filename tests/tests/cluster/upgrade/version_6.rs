@@ -5,6 +5,10 @@ use super::{cells, copy, files, finalize, mark, restart_as, restore, try_finaliz
 use super::{wait_until_healthy, watchdog};
 use crate::disks::lose_disk;
 use crate::scripts::patient;
+use skink_engine::directory::label;
+use skink_engine::engine::{Engine, EngineOptions};
+use skink_engine::env::Environment;
+use skink_replication::cluster::bootstrap::Label;
 use skink_tests::Release::{self, Current, Previous};
 use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
 use skink_tests::collections::{contents, execute, fill};
@@ -208,6 +212,39 @@ fn replica_joins_a_cluster_that_began_at_version_6_without_replaying_that() {
         assert!(contents(&added) == expected);
         cluster.finish();
     }
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn interrupted_join_resumes_and_is_no_survivor() {
+    let _watchdog = watchdog("interrupted_join_resumes_and_is_no_survivor");
+    let fixtures = Fixtures::unpack();
+    let mut cluster = fixtures.start_previous_cluster(&[]);
+    wait_until_healthy(&cluster);
+    finalize_with_previous(cluster.server(1));
+    cluster.server_mut(1).set_release(Current);
+    lose_disk(&mut cluster, 1);
+    wait_until_healthy(&cluster);
+    cluster.kill9(1);
+    let (environment, data) = (Environment::real(), fixtures.path("replica-1"));
+    let joined = Label::decode(&label::read(&environment, &data).unwrap().unwrap()).unwrap();
+    let only_label = Label { is_made: false, ..joined }.encode();
+
+    // It has stopped before it received a state, so neither release can restore from it.
+    let waiting = fixtures.path("waiting");
+    label::write(&environment, &waiting, &only_label).unwrap();
+    let options = EngineOptions { version: None, segments: 2, ..EngineOptions::default() };
+    drop(Engine::open(environment.clone(), &waiting, options).unwrap());
+    let Ended { code, text } = try_restore(Current, &waiting, &fixtures.path("restored"), &["--force-new-cluster"]);
+    assert!(code == Some(1) && text.contains("use another survivor") && !text.contains("version 6"), "{text}");
+
+    // It has stopped before it created any other file.
+    fs::remove_dir_all(&data).unwrap();
+    label::write(&environment, &data, &only_label).unwrap();
+    cluster.restart(1);
+    wait_until_healthy(&cluster);
+    fixtures.assert_kept(cluster.server(1), 7);
+    cluster.assert_states_equal();
 }
 
 #[test]

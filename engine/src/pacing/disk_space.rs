@@ -221,6 +221,11 @@ impl DiskSpace {
         self.free_bytes().is_ok_and(|free| free.saturating_sub(admitted) >= live_bytes + self.disk_space_reserve() / 2)
     }
 
+    /// Returns the [headroom for deletes](Headroom::deletes) with which any segment can still be compacted.
+    pub fn headroom_to_compact(&self) -> u64 {
+        self.largest_segment().min(MAX_COMPACTION_RESERVE) + self.disk_space_reserve() / 4
+    }
+
     /// Returns whether holds must end: free space is within one WAL file of the level at which writes are refused, or a
     /// donor's checkpoint does not fit.
     pub(crate) fn is_too_full_for_holds(&self) -> bool {

@@ -210,7 +210,11 @@ impl Admission {
 
     #[inline]
     fn check(&self, state: &mut State, demand: Demand, basis: Basis) -> Result<(), Denial> {
-        let Demand { disk, memory, worst_case, only_deletes } = demand;
+        let Demand { mut disk, memory, worst_case, only_deletes, is_take } = demand;
+        // The copies of a few long jobs would otherwise take the space that compaction needs to reclaim them.
+        if is_take && disk > self.small_write {
+            disk = disk.max(self.engine.disk_space().headroom_to_compact());
+        }
         state.check_own_disk(only_deletes).map_err(Denial::Refused)?;
         let own = state.own.get(only_deletes);
         let headroom = own.min(state.outlook.measured.get(only_deletes));

@@ -3,6 +3,7 @@
 //! The estimate errs on the high side. It never refuses a write by itself: one that seems too large is evaluated first.
 //! It follows the growth of values through the parts of a transaction, and reports that growth for later estimates.
 
+use crate::command::family::delivery::DeliveryCommand;
 use crate::command::family::script_index::{INDEX_NAME, MAX_CLASS_LEN};
 use crate::command::sizes::CHANGE_OVERHEAD;
 use crate::command::{
@@ -43,6 +44,8 @@ pub struct Demand {
     pub worst_case: u64,
     /// Whether it cannot grow the state, and so may use the disk's reserve.
     pub only_deletes: bool,
+    /// Whether it is a pop that copies its element to a delivery record. Only compaction frees the space of that copy.
+    pub is_take: bool,
 }
 
 /// How writes that are not executed yet may have grown a key's value, in bytes.
@@ -176,7 +179,7 @@ impl Command {
             && !cost.returns_values
         {
             let disk = 2 * size + record_len(0, 0);
-            return Demand { disk, memory: size, worst_case: 0, only_deletes: !usage.may_grow() };
+            return Demand { disk, memory: size, worst_case: 0, only_deletes: !usage.may_grow(), is_take: false };
         }
         let estimator = Estimator {
             max_value_len: max_value_len as u64,
@@ -207,6 +210,7 @@ impl<'c> Estimator<'_, 'c> {
             memory: size + evaluation + nodes,
             worst_case: self.worst_case,
             only_deletes: command.only_deletes(),
+            is_take: matches!(command.action, Action::Delivery(DeliveryCommand::Take { .. })),
         }
     }
 

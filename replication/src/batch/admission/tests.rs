@@ -84,6 +84,25 @@ fn member_that_reclaims_nothing_stops_the_quorum_only_for_a_while() {
 }
 
 #[test]
+fn long_take_leaves_the_space_to_compact_the_largest_segment() {
+    // The peers accept only deletes, and have 3 MiB for them.
+    let bench = Bench::new([report(0, 1000); 2]);
+    let reserve = |disk, is_take| {
+        let demand = Demand { disk, only_deletes: true, is_take, ..Demand::default() };
+        bench.admission.reserve(demand, Basis::Measured, Vec::new()).map(drop)
+    };
+    assert_eq!(reserve(MIB, true), Ok(()));
+
+    // Compacting this value's segment takes more than that.
+    let context = Context { revision: Instance::ZERO.next().revision(0), now_ms: 0, max_value_len: 2 << 20 };
+    let put = Put::new(PutMode::Upsert, "k", vec![0; 2 << 20]).into();
+    bench.admission.engine.store().execute(&put, context).unwrap();
+    assert!(matches!(reserve(MIB, true), Err(Denial::Refused(Refusal::DiskFull(_)))));
+    assert_eq!(reserve(MIB, false), Ok(()), "other deletes go on");
+    assert_eq!(reserve(1000, true), Ok(()), "so do short jobs");
+}
+
+#[test]
 fn writes_count_until_the_peers_have_executed_them() {
     let bench = Bench::new([report(10, 100), Resources { admitted: 2 * MIB, ..report(10, 100) }]);
     let reservation = bench.admission.reserve_draft(MIB, 0, false).unwrap();

@@ -19,9 +19,11 @@ struct Increments {
     sent: AtomicU64,
 }
 
-/// Runs the clients, the shared counter and repeated `CHECKPOINT`s for `ms`, then stops the server with `end`.
+/// Runs the clients, the shared counter and repeated `CHECKPOINT`s, then stops the server with `end`. It waits
+/// until the first client has an acknowledged write, and then for `ms`.
 fn load(server: &mut Server, clients: &mut [Client], increments: &Increments, ms: u64, end: fn(&mut Server)) {
     let is_over = AtomicBool::new(false);
+    let progress = clients[0].progress();
     std::thread::scope(|scope| {
         let (address, is_over) = (server.address().to_string(), &is_over);
         for client in clients {
@@ -50,6 +52,10 @@ fn load(server: &mut Server, clients: &mut [Client], increments: &Increments, ms
                 std::thread::sleep(Duration::from_millis(20));
             }
         });
+        // The test's watchdog bounds this wait.
+        while progress.load(Ordering::Relaxed) == 0 {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         std::thread::sleep(Duration::from_millis(ms));
         end(server);
         is_over.store(true, Ordering::Relaxed);

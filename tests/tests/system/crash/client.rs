@@ -5,6 +5,8 @@ use rand::{RngExt, SeedableRng};
 use skink_tests::Wire;
 use skink_tests::wire::request;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A client's workload.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,19 +93,24 @@ pub struct Client {
     state: State,
     /// Unacknowledged writes, in the order sent.
     in_flight: VecDeque<Write>,
-    acknowledged: u64,
+    acknowledged: Arc<AtomicU64>,
 }
 
 impl Client {
     /// Creates client `number`.
     pub fn new(number: u64, seed: u64, mix: Mix) -> Client {
         let random = StdRng::seed_from_u64(seed.wrapping_add(number + 1));
-        Client { number, mix, random, state: State::new(), in_flight: VecDeque::new(), acknowledged: 0 }
+        Client { number, mix, random, state: State::new(), in_flight: VecDeque::new(), acknowledged: Arc::default() }
     }
 
     /// Returns the number of acknowledged writes.
     pub fn acknowledged(&self) -> u64 {
-        self.acknowledged
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Returns that number in a form that another thread can watch while this client runs.
+    pub fn progress(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.acknowledged)
     }
 
     fn key(&self, index: usize) -> Vec<u8> {
@@ -122,7 +129,7 @@ impl Client {
     fn any_value(&mut self) -> Vec<u8> {
         let is_long = self.mix != Mix::Usual && self.random.random_ratio(1, 10);
         let len = self.random.random_range(0..if is_long { 150_000 } else { 200 });
-        let mut value = format!("{}:", self.acknowledged).into_bytes();
+        let mut value = format!("{}:", self.acknowledged()).into_bytes();
         let mut state: u64 = self.random.random();
         while value.len() < len {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -181,7 +188,7 @@ impl Client {
                     continue;
                 }
                 write.apply(&mut self.state);
-                self.acknowledged += 1;
+                self.acknowledged.fetch_add(1, Ordering::Relaxed);
                 self.in_flight.pop_front();
             }
         }

@@ -102,6 +102,7 @@
 //! | `core` | Ordering, in-order execution, checkpoints and reads |
 //! | [`parallelizer`] | Execution of commands in parallel where their keys do not conflict |
 //! | [`cluster`] | Bootstrap, replica statuses, and the consensus state in checkpoints |
+//! | [`repair_log`] | The recent repairs of corrupt files |
 //! | [`batch`], [`transport`] | Payloads; peer connections |
 //! | [`paxos`] | Consensus, without IO |
 //! | [`types`] | Headers, addresses, alarms, metrics and the wire version |
@@ -118,6 +119,7 @@ pub mod node;
 pub mod parallelizer;
 pub mod paxos;
 pub mod recovery;
+pub mod repair_log;
 pub mod restore;
 pub mod runtime;
 mod thread;

@@ -5,7 +5,7 @@
 //! HOLDS         which checkpoints are held for an external copy, and until when
 //! LABEL         opaque data of the replication layer
 //! LOCK          held by the process that has the directory open
-//! catalog/      small durable metadata
+//! catalog/      small durable metadata, and the WAL's watermark
 //! segments/     segment files
 //! images/       index images built by the running process
 //! checkpoints/  one folder each, named by instance
@@ -415,15 +415,16 @@ impl Directory {
                         folder.display()
                     )));
                 }
-                Err(_) => {
-                    let advice = match name {
-                        "segments" => "create it as an empty folder, and the server fills it from the checkpoint",
-                        _ => "put it back, or restore it from a backup",
-                    };
-                    let shown = folder.display();
+                Err(_) if name == "segments" => {
                     return Err(refused(format!(
-                        "{shown} is missing: the data directory was partly deleted; {advice}"
+                        "{} is missing: the data directory was partly deleted; create it as an empty folder, and the \
+                         server fills it from the checkpoint",
+                        folder.display()
                     )));
+                }
+                Err(_) => {
+                    let what = "the folder is missing: the data directory was partly deleted";
+                    return Err(Fault::corrupt(&folder, 0, what));
                 }
             }
         }
@@ -553,10 +554,16 @@ impl Directory {
         self.root.join(WAL_INDEX)
     }
 
-    /// Returns a handle to the WAL's files and their sidecar index, without IO.
+    /// Returns the path of the WAL's watermark. It is in the catalog's folder, where release 0.4.0 ignores it.
+    pub(crate) fn watermark(&self) -> PathBuf {
+        self.catalog().join("watermark")
+    }
+
+    /// Returns a handle to the WAL's files, their sidecar index and their watermark, without IO.
     pub fn log_files(&self, environment: &Environment, format: &Format) -> LogFiles {
         let options = LogOptions { file_len: format.log_file_len, ..LogOptions::default() };
-        LogFiles::new(environment, &self.log(), options, format.directory).with_index(&self.wal_index())
+        let files = LogFiles::new(environment, &self.log(), options, format.directory);
+        files.with_index(&self.wal_index()).with_watermark(&self.watermark())
     }
 
     /// Returns the folder of the WAL.

@@ -160,6 +160,18 @@ pub(crate) fn write_atomically_with(
     disk.sync_folder(folder).map_err(Fault::sync(folder))
 }
 
+/// Creates a folder durably, unless it exists.
+pub(crate) fn ensure_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
+    match disk.metadata(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        result => return result.map(drop).map_err(Fault::io("inspecting", folder)),
+    }
+    disk.create_folder(folder).map_err(Fault::io("creating", folder))?;
+    // Sync the parent: losing the folder's entry would also lose the synced files in it.
+    let parent = folder.parent().unwrap_or(Path::new("/"));
+    disk.sync_folder(parent).map_err(Fault::sync(parent))
+}
+
 /// Removes a folder and the files in it, if it exists.
 ///
 /// # Errors

@@ -13,6 +13,7 @@
 //! The WAL uses group commit without a timer: batches that arrive during one write share the next. Writes are large
 //! under load, and an idle replica writes a batch immediately.
 
+mod advice;
 mod agreement;
 mod background;
 mod clock;
@@ -39,6 +40,7 @@ mod stall;
 mod standalone;
 mod startup_connector;
 mod statistics;
+mod watermark;
 
 pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
@@ -85,7 +87,7 @@ use skink_engine::command::{Demand, ReadTime};
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
 use skink_engine::env::{Clock, Environment};
-use skink_engine::error::{Fault, disk_space_advice};
+use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use stall::Pulse;
 use standalone::Standalone;
@@ -95,6 +97,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{JoinHandle, Thread};
 use std::time::{Duration, Instant};
+use watermark::WatermarkThread;
 
 pub(crate) struct Shared {
     pub(crate) engine: Arc<Engine>,
@@ -286,14 +289,8 @@ impl Replica {
     /// # Errors
     /// The directory cannot be used.
     pub fn start(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
-        Self::start_on(environment, root, options).map_err(|fault| match fault {
-            Fault::Full { action, path, source } => Fault::Refused(format!(
-                "the disk is full: {action} {}: {source}; {}, and start again",
-                path.display(),
-                disk_space_advice(&source)
-            )),
-            fault => fault,
-        })
+        let is_member = options.cluster.is_some();
+        Self::start_on(environment, root, options).map_err(|fault| advice::at_startup(fault, root, is_member))
     }
 
     fn start_on(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
@@ -367,11 +364,12 @@ impl Replica {
         tracing::info!(%checkpoint, frames, open_ms, start_ms, "opened the data directory");
         let (background, background_thread) = background::start(Arc::clone(&shared), membership.configuration.clone())?;
         let log_preparation = LogPreparation::start(Arc::clone(&shared))?;
+        let watermark = WatermarkThread::start(Arc::clone(&shared))?;
         let roster = cluster_identity.map(members::Roster::new);
         let (transport, events) = connector.end()?;
         let transport = SharedTransport::new(transport, events, &shared)?;
-        let runner =
-            cluster::Runner::new(began, Arc::clone(&shared), node, transport, roster, background, log_preparation);
+        let wal_threads = (log_preparation, watermark);
+        let runner = cluster::Runner::new(began, Arc::clone(&shared), node, transport, roster, background, wal_threads);
         Ok(Opened { shared, runner, background_thread })
     }
 
@@ -390,6 +388,8 @@ impl Replica {
             shared.close();
             drop(monitor);
             let result = result.unwrap_or_else(|_| Err(broken_invariant()));
+            let (root, is_member) = (shared.engine.directory().root(), shared.options.cluster.is_some());
+            let result = result.map_err(|fault| advice::for_corruption(fault, root, is_member));
             if let Err(fault) = &result
                 && !matches!(fault, Fault::StartAgain(_))
             {

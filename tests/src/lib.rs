@@ -27,6 +27,7 @@ pub mod redis_server;
 pub mod server;
 pub mod small_disk;
 pub mod tools;
+pub mod wal;
 pub mod watchdog;
 pub mod wire;
 

@@ -301,7 +301,7 @@ fn verify_log(
     let Some(scan) = note(scanned, report)? else { return Ok(()) };
     report.torn = scan.torn;
     // Also read the frames that the sidecar index lists: the WAL may have been truncated at a frame boundary.
-    let files = files.with_index(&directory.wal_index());
+    let files = files.with_index(&directory.wal_index()).with_watermark(&directory.watermark());
     let from = newest.log_position;
     let noted = note(wal::scan_with(&files, from, false, &files.index_from(from)), report)?;
     let noted = noted.iter().flat_map(|noted| &noted.frames).filter(|frame| frame.position >= scan.end);

@@ -150,10 +150,8 @@ impl Retention {
             (None, Some(fault)) => return Err(fault),
             (None, None) if !kept.is_empty() => return Err(data.directory.outdated()),
             (None, None) => {
-                return Err(Fault::Refused(format!(
-                    "{} holds no checkpoint: the data directory was partly deleted; restore it from a backup",
-                    folder.display()
-                )));
+                let what = "it holds no checkpoint: the data directory was partly deleted";
+                return Err(Fault::corrupt(&folder, 0, what));
             }
         };
         let mut holds = Holds::load(&data.environment, &data.directory);

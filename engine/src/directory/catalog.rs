@@ -34,16 +34,7 @@ impl Catalog {
     /// # Errors
     /// Fails on corruption or an IO error.
     pub fn open(environment: &Environment, folder: &Path) -> Result<Catalog, Fault> {
-        let disk = &environment.disk;
-        if let Err(error) = disk.metadata(folder) {
-            if error.kind() != io::ErrorKind::NotFound {
-                return Err(Fault::io("inspecting", folder)(error));
-            }
-            let created = disk.create_folder(folder).map_err(Fault::io("creating", folder));
-            // Sync the parent: losing the folder's entry would also lose the synced files in it.
-            let parent = folder.parent().unwrap_or(Path::new("/"));
-            created.and_then(|()| disk.sync_folder(parent).map_err(Fault::sync(parent)))?;
-        }
+        files::ensure_folder(environment.disk.as_ref(), folder)?;
         Catalog::read_only(environment, folder)
     }
 

@@ -88,6 +88,10 @@ pub struct LogFiles {
     /// Directory of the WAL index files. `next_index` is this process's number there.
     pub(super) wal_index: Option<PathBuf>,
     next_index: AtomicU64,
+    /// Path of the watermark's file.
+    pub(super) watermark: Option<PathBuf>,
+    /// The position of the last durable payload or ordering frame, or 0.
+    pub(super) last_frame: AtomicU64,
     /// Held while a file is being created; two files created for the same position would replace each other.
     pub(super) making: Mutex<()>,
     /// Whether the writer is waiting for `making`.
@@ -124,6 +128,8 @@ impl LogFiles {
             directory,
             wal_index: None,
             next_index: AtomicU64::new(UNKNOWN),
+            watermark: None,
+            last_frame: AtomicU64::new(0),
             making: Mutex::default(),
             is_awaited: AtomicBool::new(false),
             writes: AtomicU64::new(0),
@@ -137,6 +143,12 @@ impl LogFiles {
     #[must_use]
     pub fn with_index(self, folder: &Path) -> LogFiles {
         LogFiles { wal_index: Some(folder.to_path_buf()), ..self }
+    }
+
+    /// Enables the watermark at `path`, which lets a scan recognize a WAL that has lost its end.
+    #[must_use]
+    pub fn with_watermark(self, path: &Path) -> LogFiles {
+        LogFiles { watermark: Some(path.to_path_buf()), ..self }
     }
 
     /// Loads the whole WAL index.

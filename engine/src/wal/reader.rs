@@ -1,8 +1,8 @@
 //! WAL scanning: follows the frame heads and distinguishes a torn final write from corruption.
 //!
 //! The WAL ends at the first position without a valid frame. If a later write starts anywhere past that position,
-//! everything before it was once durable, so the gap is corruption. Otherwise the last write was torn; it was never
-//! reported durable and is discarded entirely.
+//! everything before it was once durable, so the gap is corruption. So is an end below the watermark. Otherwise the
+//! last write was torn; it was never reported durable and is discarded entirely.
 //!
 //! The WAL may be written while it is being read (`skink verify`). Data that a later write proves durable is therefore
 //! read again before it is reported as corrupt, since it may have been written in the meantime.
@@ -128,10 +128,7 @@ impl LogFiles {
     fn open_whole(&self, first: LogPosition) -> Result<OpenFile, Fault> {
         let open = self.open_to_read(first)?.ok_or_else(|| missing(self, first))?;
         if open.len < self.options.file_len {
-            let what = format!(
-                "WAL file is truncated, expected {} bytes; restore it, or the whole data directory, from a backup",
-                self.options.file_len
-            );
+            let what = format!("WAL file is truncated, expected {} bytes", self.options.file_len);
             return Err(Fault::corrupt(&self.path_of(first), open.len, what));
         }
         Ok(open)
@@ -282,8 +279,28 @@ impl LogScan {
     }
 }
 
-/// Fills an empty scan.
+/// Fills an empty scan. Unless it stops at `until`, it must reach the watermark.
 fn walk(
+    files: &LogFiles,
+    scan: &mut LogScan,
+    until: Option<LogPosition>,
+    was_clean: bool,
+    wal_index: &WalIndex,
+) -> Result<(), Fault> {
+    // Read it first: both may advance during the scan.
+    let watermark = until.is_none().then(|| files.watermark());
+    follow_writes(files, scan, until, was_clean, wal_index)?;
+    match watermark.filter(|frame| *frame >= scan.end) {
+        Some(frame) => {
+            let what = format!("the WAL ends here, but its watermark proves that position {frame} was durable");
+            Err(damaged(files, scan.end, what))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Adds writes to a scan until the WAL ends or the scan reaches `until`.
+fn follow_writes(
     files: &LogFiles,
     scan: &mut LogScan,
     until: Option<LogPosition>,
@@ -337,10 +354,7 @@ fn walk(
                     continue;
                 }
                 let offset = position.since(open.first);
-                let what = format!(
-                    "invalid WAL frame, and a later write at position {later} proves it was durable; \
-                    restore the file, or the whole data directory, from a backup"
-                );
+                let what = format!("invalid WAL frame, and a later write at position {later} proves it was durable");
                 return Err(Fault::corrupt(&files.path_of(open.first), offset, what));
             }
             scan.is_clean_end = was_clean && position == from;
@@ -396,10 +410,7 @@ fn blocks_to_search(wal_index: &WalIndex, position: LogPosition) -> u64 {
 }
 
 fn missing(files: &LogFiles, first: LogPosition) -> Fault {
-    Fault::Refused(format!(
-        "{} is missing and holds writes newer than the checkpoint; put it back, or restore the whole data directory from a backup",
-        files.path_of(first).display()
-    ))
+    Fault::corrupt(&files.path_of(first), 0, "the file is missing, and holds writes newer than the checkpoint")
 }
 
 /// Ends a scan by verifying the bodies of the last complete write. Nothing proves that write durable unless a torn

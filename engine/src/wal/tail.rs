@@ -28,10 +28,7 @@ impl LogScan {
         }
         let mut before = scan_until(files, from, Some(self.start), false, &files.index_from(from))?;
         if before.end != self.start {
-            let what = format!(
-                "the WAL has a gap before the write at position {}; restore the data directory from a backup",
-                self.start
-            );
+            let what = format!("the WAL has a gap before the write at position {}", self.start);
             return Err(damaged(files, before.end, what));
         }
         before.frames.append(&mut self.frames);

@@ -9,6 +9,7 @@ mod durable;
 mod files;
 mod removal;
 mod torn;
+mod watermark;
 
 use super::{BodyReader, FrameKind, LogFiles, LogOptions, LogScan, LogWriter, scan, scan_with};
 use crate::env::sim::{SimDisk, environment};
@@ -48,9 +49,14 @@ fn folder() -> &'static Path {
     Path::new("/log")
 }
 
+fn watermark_path() -> &'static Path {
+    Path::new("/catalog/watermark")
+}
+
 fn files(environment: &Environment) -> Arc<LogFiles> {
     let options = LogOptions { file_len: FILE_LEN, spares: 2 };
-    Arc::new(LogFiles::new(environment, folder(), options, 77).with_index(Path::new("/outline")))
+    let files = LogFiles::new(environment, folder(), options, 77);
+    Arc::new(files.with_index(Path::new("/outline")).with_watermark(watermark_path()))
 }
 
 impl Log {

@@ -63,6 +63,7 @@ impl LogWriter {
             Some((first, header)) => files.open(*first, header)?,
             None => files.take(files.first_of(scan.end))?,
         };
+        files.last_frame.store(scan.frames.last().map_or(0, |frame| frame.position.get()), Ordering::Release);
         Ok(Self::new(files, file, scan.end))
     }
 
@@ -232,6 +233,9 @@ impl LogWriter {
         if head.kind != FrameKind::End {
             self.files.note_write_len(len);
             self.files.durable.store(self.write_start.get(), Ordering::Release);
+        }
+        if matches!(head.kind, FrameKind::Payload | FrameKind::Ordering) {
+            self.files.last_frame.store(head.position.get(), Ordering::Release);
         }
         self.durable = self.write_start;
         let is_long = len > BLOCK;

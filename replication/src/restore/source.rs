@@ -119,7 +119,7 @@ impl History {
                 AcceptedLog::read(&files, &scan, &manifest, configuration);
             match (scanned, end) {
                 // A held checkpoint has no claim on the WAL.
-                (Err(Fault::Refused(_)), _) if next.is_some() => {}
+                (Err(_), _) if next.is_some() && from < files.start()? => {}
                 (Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_))), _)
                 | (Ok(()), Some(Break::Corruption(fault))) => {
                     self.damage.push(fault);

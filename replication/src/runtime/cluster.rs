@@ -14,6 +14,7 @@ use super::log_preparation::LogPreparation;
 use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
+use super::watermark::WatermarkThread;
 use super::{Job, Notice, ReplicaOptions, Shared, health, resources};
 use crate::cluster::status::{Condition, PublishedStatus};
 use crate::constants::timeouts::{
@@ -92,6 +93,7 @@ pub(super) struct Runner {
     pub(super) transport: SharedTransport,
     pub(super) background: Handle,
     pub(super) log_preparation: Option<LogPreparation>,
+    watermark: WatermarkThread,
     pub(super) sessions: BTreeMap<ReplicaId, (SessionNumber, WireVersion)>,
     /// Peers rejected for a stale data directory, with their current incarnation. They keep reconnecting, so the error
     /// is logged only once.
@@ -114,7 +116,7 @@ impl Runner {
         transport: SharedTransport,
         roster: Option<Roster>,
         background: Handle,
-        log_preparation: LogPreparation,
+        (log_preparation, watermark): (LogPreparation, WatermarkThread),
     ) -> Runner {
         let watch = RecoveryTracker::new(began, shared.options.recovery, &node);
         let mut runner = Runner {
@@ -124,6 +126,7 @@ impl Runner {
             transport,
             background,
             log_preparation: Some(log_preparation),
+            watermark,
             sessions: BTreeMap::new(),
             refused: BTreeMap::new(),
             events: Vec::new(),
@@ -163,7 +166,7 @@ impl Runner {
             .join()
             .unwrap_or_else(|_| Err(Fault::Bug("the background thread panicked on a broken invariant".into())));
         let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
-        result.and(background).and(log_preparation)
+        result.and(background).and(log_preparation).and(self.watermark.join())
     }
 
     fn serve(&mut self) -> Result<(), Fault> {

@@ -1,6 +1,7 @@
 //! Determines at startup which cluster a data directory belongs to, or will join. A standalone server is a cluster of
 //! one without peers.
 
+use super::advice::REBUILD_BY_HAND;
 use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
 use crate::cluster::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
@@ -305,8 +306,7 @@ fn read_label(
     }
     if label.is_made && !is_made {
         return Err(Fault::Refused(format!(
-            "{shown}/FORMAT is missing: the data directory was partly deleted; remove the whole folder, and this \
-             replica will recover the state from its peers"
+            "{shown}/FORMAT is missing: the data directory was partly deleted; {REBUILD_BY_HAND}"
         )));
     }
     let is_restored = label.founding.is_none() && is_made;

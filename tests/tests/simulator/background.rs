@@ -110,6 +110,9 @@ impl World {
     fn try_maintain(&mut self, at: usize) -> Result<(), Fault> {
         let chance = self.random.timing.below(100);
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
+        if chance.is_multiple_of(4) {
+            process.watermark.advance()?;
+        }
         let engine = &process.engine;
         if engine.maintenance().maintain(&|_| ())? {
             return Ok(());

@@ -7,6 +7,7 @@ use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incomin
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
+use skink_engine::wal::WatermarkWriter;
 use skink_replication::batch::round::SubmissionReply;
 use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::{Node, ReadBatch};
@@ -84,6 +85,7 @@ pub struct Proxy {
 pub struct Process {
     pub engine: Arc<Engine>,
     pub node: Node,
+    pub watermark: WatermarkWriter,
     pub phase: Phase,
     pub inputs: Vec<Input>,
     pub is_tick_due: bool,
@@ -121,6 +123,7 @@ impl Process {
             released: node.executed(),
             gathered_at: None,
             wants_space: false,
+            watermark: WatermarkWriter::new(Arc::clone(engine.log_files())),
             engine,
             node,
             phase: Phase::Ready,

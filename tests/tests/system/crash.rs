@@ -332,3 +332,20 @@ fn zeroed_wal_start_is_not_treated_as_empty() {
     let refusal = server.try_restart().unwrap_err();
     assert!(refusal.text.contains("proves it was durable"), "{}", refusal.text);
 }
+
+/// The last write is lost together with its seal, so only the watermark shows that it was durable.
+#[test]
+fn zeroed_wal_end_is_not_treated_as_torn() {
+    let _watchdog = Watchdog::minutes(5, "zeroed_wal_end_is_not_treated_as_torn");
+    let mut server = Server::start(&["--log-file-mb", "2", "--max-value-mb", "1"]);
+    for value in ["old-value", "new-value"] {
+        assert_eq!(server.wire().say(&format!("SET k {value}")), "+OK\\r\\n");
+    }
+    skink_tests::wal::wait_for_watermark(server.data(), b"new-value");
+    server.kill9();
+    skink_tests::wal::lose_end(server.data(), b"new-value");
+    let verified = skink_tests::server::verify(server.data());
+    assert!(!verified.is_clean && verified.text.contains("watermark"), "{}", verified.text);
+    let refusal = server.try_restart().unwrap_err().text;
+    assert!(["watermark", "restore a backup", "--accept-data-loss"].iter().all(|it| refusal.contains(it)), "{refusal}");
+}

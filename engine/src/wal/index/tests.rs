@@ -238,7 +238,7 @@ fn missing_file_is_reported_when_extending_tail() {
     disk.remove_file(Path::new("/log/0000000000010000.log")).unwrap();
     let files = files(&environment);
     let fault = LogScan::of_tail(&files, first(), 3).unwrap().extend_back(&files, first()).unwrap_err();
-    assert!(fault.to_string().contains("0000000000010000.log is missing"), "{fault}");
+    assert!(fault.to_string().contains("0000000000010000.log is damaged"), "{fault}");
 }
 
 #[test]

@@ -179,7 +179,7 @@ fn missing_file_is_reported_by_name() {
         let aside = folder().join("spare-aside.log");
         log.disk.rename(&path, &aside).unwrap();
         let text = match read_all(&log.files, first(), false) {
-            Err(fault @ Fault::Refused(_)) => fault.to_string(),
+            Err(fault @ Fault::Corrupt { .. }) => fault.to_string(),
             other => panic!("{path:?}: {other:?}"),
         };
         assert!(text.contains(path.to_str().unwrap()), "{text}");

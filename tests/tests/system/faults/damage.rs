@@ -315,7 +315,7 @@ fn corrupt_format_file_prevents_startup() {
     }
 }
 
-/// A standalone server writes no catalog, so a corrupt one may indicate a replica's directory.
+/// A standalone server writes no catalog entry, so a corrupt one may indicate a replica's directory.
 #[test]
 fn catalog_may_be_missing_but_not_corrupt() {
     let test = "catalog_may_be_missing_but_not_corrupt";

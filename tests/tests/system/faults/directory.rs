@@ -145,11 +145,11 @@ fn partially_deleted_directory_is_refused() {
     let cases: [(&[&str], &[&str]); 8] = [
         (&["FORMAT"], &["FORMAT is missing", in_part, "restore it from a backup"]),
         (&["segments"], &["segments is missing", in_part, "create it as an empty folder"]),
-        (&["checkpoints"], &["checkpoints is missing", in_part]),
-        (&["log"], &["log is missing", in_part]),
+        (&["checkpoints"], &["checkpoints is damaged", "the folder is missing", in_part, "restore a backup"]),
+        (&["log"], &["log is damaged", "the folder is missing", in_part, "--accept-data-loss"]),
         (&["checkpoints/*"], &["holds no checkpoint", in_part]),
         (&[&in_segments, &in_checkpoint], &[&segment, "is missing", in_part]),
-        (&["log/*"], &["is missing", "restore the whole data directory from a backup"]),
+        (&["log/*"], &["is missing", "restore a backup", "--accept-data-loss"]),
         (&["FORMAT", "LOCK", "catalog", "images", "log"], &["FORMAT is missing", in_part]),
     ];
     for (number, (removed, says)) in cases.into_iter().enumerate() {

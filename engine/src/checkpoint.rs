@@ -22,6 +22,7 @@ pub(crate) use write::BackgroundWork;
 pub use write::{CheckpointInfo, Cut};
 
 use crate::directory::OpenDirectory;
+use crate::directory::manifest::Manifest;
 use crate::error::Fault;
 use crate::files;
 use crate::key::{Generation, SegmentId};
@@ -33,7 +34,7 @@ use crate::segment::SegmentCut;
 use crate::store::Store;
 use holds::Release;
 use parking_lot::Mutex;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -108,6 +109,25 @@ impl Checkpoints {
     /// Returns the newest checkpoint's folder and its cut of one segment.
     pub(crate) fn newest_cut_of(&self, id: SegmentId) -> Option<(PathBuf, SegmentCut)> {
         self.retention.lock().newest().map(|newest| (newest.folder.path(), newest.segments[id.index()]))
+    }
+
+    /// Requests the repair of a segment's images if one in a retained checkpoint is corrupt.
+    pub(crate) fn scrub_images(&self, id: SegmentId) {
+        let retention = self.retention.lock();
+        let cuts: Vec<_> = retention.retained().iter().map(|it| (it.folder.path(), it.segments[id.index()])).collect();
+        drop(retention);
+        self.images.scrub(id, &cuts);
+    }
+
+    /// Replaces the corrupt image files of one segment, in retained and held checkpoints. Returns `false` if no repair
+    /// was requested.
+    pub(crate) fn repair_images(&self) -> Result<bool, Fault> {
+        let Some(id) = self.store.place().image_repairs.next() else { return Ok(false) };
+        // A checkpoint without a readable manifest has no use for images.
+        let cut_in = |folder: &Path| Manifest::read(self.data.disk(), folder).ok()?.segments.get(id.index()).copied();
+        let folders = self.retained_checkpoints().into_iter();
+        let cuts: Vec<_> = folders.filter_map(|(_, folder)| cut_in(&folder).map(|cut| (folder, cut))).collect();
+        self.images.repair(id, &cuts).map(|()| true)
     }
 
     /// Returns whether a retained checkpoint references a generation of a segment.

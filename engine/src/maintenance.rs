@@ -127,7 +127,7 @@ impl Maintenance {
         if self.reclaim_disk_space(is_short)? {
             return Ok(true);
         }
-        if self.serve_request(progress)? {
+        if self.checkpoints.repair_images()? || self.serve_request(progress)? {
             return Ok(true);
         }
         let (start, damaged) = {
@@ -194,6 +194,17 @@ impl Maintenance {
     pub fn pace(&self) -> Result<(), Fault> {
         self.writeback.pause();
         self.writeback.write_behind(WRITE_BEHIND_STEPS).map(drop)
+    }
+
+    /// [Scrubs](Store::scrub) a segment, and verifies its index images in the retained checkpoints, which only a restart
+    /// would read. [`Maintenance::maintain`] replaces those that are corrupt.
+    ///
+    /// # Errors
+    /// Those of [`Store::scrub`].
+    pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
+        self.store.scrub(segment)?;
+        self.checkpoints.scrub_images(self.store.segments()[segment].id());
+        Ok(())
     }
 
     /// Asks maintenance to compact every segment file that holds dead bytes now, ahead of its other compactions.
@@ -307,7 +318,7 @@ impl Maintenance {
                 return Ok(1 << 32);
             }
             let guard = self.store.lock_segment(index)?;
-            let (step, file) = (guard.installed().scan_step(digest.into()..1 << 32, limit), guard.installed().share());
+            let (step, file) = (guard.installed().scan_step(digest.into()..1 << 32, limit)?, guard.installed().share());
             drop(guard);
             let Some(file) = file else { return Ok(1 << 32) };
             step.read(&file, Reading::Heads, &mut |_, record| {

@@ -18,8 +18,10 @@ mod file;
 mod image;
 mod install;
 mod installed;
+mod rebuild;
 mod record;
 mod refresh;
+mod scrub;
 mod totals;
 mod walk;
 mod zone_map;
@@ -36,8 +38,8 @@ pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64)
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
 pub(crate) use check::{
-    check_and_index, check_and_list_collections, check_image_file, check_open_file, check_segment_file,
-    covered_by_image, too_short,
+    check_and_index, check_and_list_collections, check_image_against_records, check_image_file, check_open_file,
+    check_segment_file, covered_by_image, too_short,
 };
 pub(crate) use compaction::{CompactionStep, Replaced, compact};
 pub(crate) use file::SegmentFile;
@@ -46,7 +48,7 @@ pub(crate) use image::Image;
 pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
 pub(crate) use record::{Content, Kind, Record};
-pub(crate) use refresh::{NextImage, is_image_due, refresh_at};
+pub(crate) use refresh::{NextImage, is_image_due, refresh_at, replace_image};
 pub use totals::{SpaceCount, SpaceCounts, Totals};
 
 use crate::command::Access;

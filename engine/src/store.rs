@@ -406,15 +406,18 @@ impl Store {
         Fault::corrupt(&self.place.segment_path(segment.id(), segment.generation()), segment.length(), what)
     }
 
-    /// Verifies a segment's record checksums, up to its current length, and its totals (S3). Holds no lock while
-    /// reading.
+    /// Verifies an installed segment's file up to its current length, its totals (S3), and that its index agrees with
+    /// its records. A bad index is rebuilt. Holds no lock while reading the records.
     ///
     /// # Errors
-    /// Fails on corruption.
+    /// Fails if the segment file is corrupt, truncated or missing.
     pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
-        let Some(guard) = self.segments[segment].lock_installed() else { return Ok(()) };
-        let (file, cut) = (guard.installed().share(), guard.installed().cut());
-        drop(guard);
-        file.map_or(Ok(()), |file| file.scrub(&cut, self.place.seed))
+        self.segments[segment].scrub(&self.place)
+    }
+
+    /// Takes the corruption of the index images that have been rebuilt and replaced since the previous call: one
+    /// [`Fault::Corrupt`] for each repair, and at most the last 64.
+    pub fn take_rebuilt_indexes(&self) -> Vec<Fault> {
+        self.place.image_repairs.take_completed()
     }
 }

@@ -1,4 +1,4 @@
-//! Verifies every checksum and collection in a data directory or a backup, without relying on any index.
+//! Verifies every checksum, collection and index in a data directory or a backup, without relying on any index.
 
 mod collections;
 
@@ -11,7 +11,7 @@ use crate::directory::{Directory, Format, Stage, names, place};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::position::Instance;
-use crate::segment::{Place, check_image_file, check_segment_file};
+use crate::segment::{Place, check_image_against_records, check_image_file, check_segment_file};
 use crate::wal::{self, LogFiles, LogOptions};
 use collections::Collections;
 use std::path::Path;
@@ -186,13 +186,18 @@ fn verify_checkpoint(
         report.backup_backed_files += usize::from(lazy_restore.is_some());
         let folder = lazy_restore.unwrap_or(folder);
         let path = folder.join(name);
-        is_whole &= note(readable(collections.add_file(id, cut, &path), &path), report)?.is_some();
+        let is_intact = note(readable(collections.add_file(id, cut, &path), &path), report)?.is_some();
+        is_whole &= is_intact;
         report.segment_files += 1;
         report.segment_bytes += cut.length;
         progress(report.segment_bytes - before, total);
         if manifest.images.contains(&id) {
             let image = folder.join(Place::image_name(id, cut.generation));
-            note(check_image_file(&place, id, cut.generation, &image), report)?;
+            let checked = match is_intact {
+                true => check_image_against_records(&place, id, &cut, &image, &path),
+                false => check_image_file(&place, id, cut.generation, &image),
+            };
+            note(checked, report)?;
         }
     }
     if is_whole {

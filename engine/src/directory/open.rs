@@ -147,6 +147,7 @@ pub(crate) fn place(environment: &Environment, directory: &Directory, shape: &Sh
         folder: Arc::new(directory.segments()),
         images: Arc::new(directory.images()),
         checkpoint: Arc::default(),
+        image_repairs: Arc::default(),
         backup_backed: Arc::default(),
         seed: shape.seed,
         segments: shape.segments,

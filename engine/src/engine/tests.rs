@@ -4,6 +4,7 @@ mod backups;
 mod checkpoints;
 mod collection_defects;
 mod compaction;
+mod corruption;
 mod deliveries;
 mod full_disk;
 mod groups;

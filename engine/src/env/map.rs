@@ -533,6 +533,12 @@ pub struct Needed {
 }
 
 impl Needed {
+    /// Returns a hint for the cache line that holds `value`.
+    #[inline]
+    pub fn of<T>(value: &T) -> Needed {
+        Needed { address: std::ptr::from_ref(value).cast(), len: 1, may_be_cold: false }
+    }
+
     /// Starts to read the range from the disk, if its pages would otherwise be faulted in one after another.
     #[inline]
     pub fn load(self) {
@@ -595,6 +601,8 @@ pub enum PrivateBytes {
         /// Marks the file as mapped.
         _is_mapped: MappedFile,
     },
+    /// A copy of a simulated file, which damage to that file also reaches.
+    Simulated(Arc<SharedMemory>),
     /// Plain memory.
     Owned(Vec<u8>),
 }
@@ -611,20 +619,15 @@ impl PrivateBytes {
     }
 }
 
-impl PrivateBytes {
-    /// Returns a prefetch hint for the cache line at `offset`.
-    #[inline]
-    pub fn needed(&self, offset: usize) -> Option<Needed> {
-        self.get(offset).map(|byte| Needed { address: byte, len: 1, may_be_cold: false })
-    }
-}
-
 impl Deref for PrivateBytes {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
         match self {
             PrivateBytes::Mapped { map, .. } => map,
+            // SAFETY: the memory is initialised, and lives as long as `self`. The simulated disk writes to it only when a
+            // test damages the file, which it does while nothing reads the image.
+            PrivateBytes::Simulated(it) => unsafe { std::slice::from_raw_parts(it.map.as_ptr(), it.map.len()) },
             PrivateBytes::Owned(bytes) => bytes,
         }
     }
@@ -634,13 +637,15 @@ impl DerefMut for PrivateBytes {
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
             PrivateBytes::Mapped { map, .. } => map,
+            // SAFETY: as in `deref`. No other `PrivateBytes` has this memory.
+            PrivateBytes::Simulated(it) => unsafe { std::slice::from_raw_parts_mut(it.map.as_mut_ptr(), it.map.len()) },
             PrivateBytes::Owned(bytes) => bytes,
         }
     }
 }
 
 /// Memory of a simulated file, which its maps share. Access from outside the maps goes through copies.
-pub(super) struct SharedMemory {
+pub struct SharedMemory {
     pub(super) map: Arc<MmapRaw>,
 }
 

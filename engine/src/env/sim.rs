@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Unit in which unsynced writes survive or do not, in bytes.
 const SECTOR: usize = 512;
@@ -45,9 +45,24 @@ struct Content {
     durable: Vec<u8>,
     /// Ranges that failed durable writes left only in memory. Later syncs treat them as clean and skip them.
     forgotten: Vec<Range<usize>>,
+    /// The copy-on-write mappings of the file.
+    copies: Vec<Weak<SharedMemory>>,
 }
 
 impl Content {
+    fn new(memory: SharedMemory, durable: Vec<u8>) -> Content {
+        let len = durable.len() as u64;
+        Content { memory, len, allocated: len, durable, forgotten: Vec::new(), copies: Vec::new() }
+    }
+
+    /// Changes the live image and the copy-on-write mappings. A real mapping would keep the pages that it has changed.
+    fn write(&self, offset: usize, bytes: &[u8]) {
+        self.memory.write(offset, bytes);
+        for copy in self.copies.iter().filter_map(Weak::upgrade).filter(|copy| offset < copy.map.len()) {
+            copy.write(offset, &bytes[..bytes.len().min(copy.map.len() - offset)]);
+        }
+    }
+
     /// Returns whether the file is mapped. A dead program's mapping must not see later changes, so a crash gives such a
     /// file new memory.
     fn is_mapped(&self) -> bool {
@@ -236,7 +251,7 @@ impl SimDisk {
         }
         let mut byte = [0];
         content.memory.read(offset as usize, &mut byte);
-        content.memory.write(offset as usize, &[byte[0] ^ (1 << bit)]);
+        content.write(offset as usize, &[byte[0] ^ (1 << bit)]);
         if let Some(durable) = content.durable.get_mut(offset as usize) {
             *durable ^= 1 << bit;
         }
@@ -354,8 +369,7 @@ impl Disk for SimDisk {
                     let id = world.next_file;
                     world.next_file += 1;
                     let memory = SharedMemory::new(world.max_file_len)?;
-                    let content = Content { memory, len: 0, allocated: 0, durable: Vec::new(), forgotten: Vec::new() };
-                    world.files.insert(id, content);
+                    world.files.insert(id, Content::new(memory, Vec::new()));
                     world.set_name(path, Node::File(id));
                     id
                 }

@@ -97,7 +97,7 @@ pub(super) fn borrow(place: &Place, id: SegmentId, cut: &SegmentCut, path: &Path
 }
 
 /// Creates a file, replacing one left by an earlier attempt.
-fn recreate(disk: &dyn Disk, path: &Path) -> io::Result<std::sync::Arc<dyn crate::env::DiskFile>> {
+pub(super) fn recreate(disk: &dyn Disk, path: &Path) -> io::Result<std::sync::Arc<dyn crate::env::DiskFile>> {
     match disk.remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => disk.open(path, Open::CreateNew),

@@ -3,8 +3,9 @@
 //! The file is read rather than mapped, so an unreadable page yields an error instead of killing the process. Verified
 //! bytes are passed to a callback in order, which lets the caller copy exactly the data that was verified.
 
-use super::image::Image;
+use super::image::ImageBuilder;
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
+use super::rebuild::DISAGREES;
 use super::totals::Contribution;
 use super::{Kind, Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
@@ -96,12 +97,21 @@ pub(crate) fn check_and_index(
     cut: &SegmentCut,
     file: (&Path, Arc<dyn DiskFile>),
 ) -> Result<Vec<u8>, Fault> {
+    let entries = index_entries(place, id, cut, file)?;
+    Ok(ImageBuilder::of(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
+}
+
+/// Verifies a segment file, and returns the digest and the newest offset of each key, in key order.
+fn index_entries(
+    place: &Place,
+    id: SegmentId,
+    cut: &SegmentCut,
+    file: (&Path, Arc<dyn DiskFile>),
+) -> Result<Vec<(u32, u64)>, Fault> {
     let newest = newest_versions(place, id, cut, file, &mut |_| Ok(()))?;
     let mut keys: Vec<(KeyBuf, u64)> = newest.into_iter().map(|(key, (offset, ..))| (key, offset)).collect();
     keys.sort_unstable();
-    let entries: Vec<(u32, u64)> =
-        keys.into_iter().map(|(key, offset)| (KeyHash::of(key.as_key(), place.seed).digest(), offset)).collect();
-    Ok(Image::build(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
+    Ok(keys.into_iter().map(|(key, offset)| (KeyHash::of(key.as_key(), place.seed).digest(), offset)).collect())
 }
 
 /// Verifies a segment file, and returns the offsets and keys of its live heads, nodes and anchors, in file order.
@@ -136,7 +146,7 @@ fn newest_versions(
     }
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
-    check_header(place, id, cut.generation, &window)?;
+    check_header_page(place, id, cut.generation, path, window.get(0, PAGE_LEN))?;
     let (mut newest, mut totals) = (Newest::default(), Totals::default());
     let mut offset = PAGE_LEN as u64;
     while offset < cut.length {
@@ -146,11 +156,7 @@ fn newest_versions(
         window.load(offset, claimed.into(), checked)?;
         let record = Record::read(|offset, len| window.get(offset, len), offset).map_err(damaged)?;
         record.stored().map_err(damaged)?;
-        let padding_at = record.head.value_offset() + record.head.value_len as usize;
-        let padding = window.get(offset + padding_at as u64, record.head.record_len as usize - padding_at);
-        if padding.is_none_or(|padding| padding.iter().any(|&byte| byte != 0)) {
-            return Err(damaged("record padding is not zero"));
-        }
+        record.check_padding().map_err(damaged)?;
         let hash = KeyHash::of(record.key, place.seed);
         if hash.segment(place.segments) != id {
             return Err(damaged("record key belongs to another segment"));
@@ -179,9 +185,15 @@ pub(crate) fn too_short(path: &Path, len: u64, expected: u64) -> Fault {
     Fault::corrupt(path, len, format!("file has {len} bytes, expected {expected}"))
 }
 
-fn check_header(place: &Place, id: SegmentId, generation: Generation, window: &Window<'_>) -> Result<(), Fault> {
-    let path = window.path;
-    let page = window.get(0, PAGE_LEN).ok_or_else(|| Fault::corrupt(path, 0, "file is shorter than its header"))?;
+/// Verifies every byte of a segment file's header page, which is `None` if the file is too short.
+pub(super) fn check_header_page(
+    place: &Place,
+    id: SegmentId,
+    generation: Generation,
+    path: &Path,
+    page: Option<&[u8]>,
+) -> Result<(), Fault> {
+    let page = page.ok_or_else(|| Fault::corrupt(path, 0, "file is shorter than its header"))?;
     let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| Fault::corrupt(path, 0, what))?;
     if header != place.header(id, generation) {
         return Err(Fault::corrupt(path, 0, format!("unexpected file header: {header}")));
@@ -199,6 +211,32 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, window: &W
 /// Corruption, or an IO error.
 pub(crate) fn check_image_file(place: &Place, id: SegmentId, generation: Generation, path: &Path) -> Result<(), Fault> {
     open_image(place, id, generation, path).map(drop)
+}
+
+/// Verifies an index image file, and that it is the index of the `segment` file's records. If those are corrupt, the
+/// image counts as corrupt too. An image that is missing or covers more than the cut is never used, and not an error.
+///
+/// # Errors
+/// Corruption of the image, or an IO error.
+pub(crate) fn check_image_against_records(
+    place: &Place,
+    id: SegmentId,
+    cut: &SegmentCut,
+    path: &Path,
+    segment: &Path,
+) -> Result<(), Fault> {
+    let opened = open_image(place, id, cut.generation, path)?;
+    let Some((length, totals, image)) = opened.filter(|(covered, ..)| *covered <= cut.length) else { return Ok(()) };
+    let file = place.environment.disk.open(segment, Open::Read).map_err(Fault::io("opening", segment))?;
+    let agrees = match index_entries(place, id, &SegmentCut { length, totals, ..*cut }, (segment, file)) {
+        Err(Fault::Corrupt { .. }) => false,
+        entries => {
+            let mut entries = entries?.into_iter();
+            let digest_of = |offset| entries.next().filter(|entry| entry.1 == offset).map(|(digest, _)| digest);
+            image.is_consistent(digest_of) == Ok(true) && entries.next().is_none()
+        }
+    };
+    if agrees { Ok(()) } else { Err(Fault::corrupt(path, 0, DISAGREES)) }
 }
 
 /// Verifies an index image file, and returns the length of the segment file that it covers, or `None` if it is missing.

@@ -8,7 +8,7 @@
 //! Data of the old file that belongs to a cut never changes (S1), so checkpoints and pinned cuts can keep using it.
 
 use super::file::{RecordFile, SegmentFile};
-use super::image::Image;
+use super::image::ImageBuilder;
 use super::installed::Installed;
 use super::record::Record;
 use super::refresh::swap_tail;
@@ -96,6 +96,7 @@ pub(crate) fn compact(
     new.allocate(live_bytes)?;
     let mut offset = PAGE_LEN as u64;
     let mut chunk: Vec<Record<'_>> = Vec::with_capacity(LOOKUPS_PER_LOCK);
+    let mut live = Vec::with_capacity(LOOKUPS_PER_LOCK);
     while offset < snapshot {
         chunk.clear();
         let start = offset;
@@ -113,14 +114,19 @@ pub(crate) fn compact(
             let slots: SmallVec<[Needed; LOOKUPS_PER_LOCK]> =
                 chunk.iter().filter_map(|record| old.slot_of(old.hash(record.key))).collect();
             ask_for(&slots);
-            chunk.retain(|record| old.is_newest(old.hash(record.key), record.offset));
+            live.clear();
+            for record in &chunk {
+                if old.is_newest(old.hash(record.key), record.offset)? {
+                    live.push(*record);
+                }
+            }
         }
-        for record in &chunk {
+        for record in &live {
             new.copy(&file, record)?;
         }
         step(&mut new, offset - start)?;
     }
-    drop(chunk);
+    drop((chunk, live));
     new.image_of_delta()?;
 
     // Catch up with records appended in the meantime, including tombstones.
@@ -206,6 +212,6 @@ impl Installed {
         self.sort()?;
         let delta = std::mem::take(&mut self.delta);
         let entries: Vec<(u32, u64)> = (0..delta.len()).map(|number| delta.sorted(number)).collect();
-        self.use_image(Image::build(&entries), self.length())
+        self.use_image(ImageBuilder::of(&entries), self.length())
     }
 }

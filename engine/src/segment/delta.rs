@@ -5,6 +5,7 @@
 
 use crate::key::{Key, RECORD_ALIGN};
 use hashbrown::HashTable;
+use std::ops::Range;
 
 /// Index of a key in the delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,15 +111,7 @@ impl Delta {
         let mut taken = 0;
         for (key, number) in new {
             // Binary search avoids reading most of the old keys.
-            let (mut low, mut high) = (taken, self.sorted_len);
-            while low < high {
-                let middle = low + (high - low) / 2;
-                if key_of(self.order[middle])? < key {
-                    low = middle + 1;
-                } else {
-                    high = middle;
-                }
-            }
+            let low = partition(taken..self.sorted_len, |at| Ok(key_of(self.order[at])? < key))?;
             merged.extend_from_slice(&self.order[taken..low]);
             taken = low;
             merged.push(number);
@@ -129,18 +122,21 @@ impl Delta {
         self.order = merged;
         Ok(())
     }
+}
 
-    /// Returns the first position in key order whose record does not satisfy `is_before`.
-    pub fn partition<E>(&self, mut is_before: impl FnMut(u64) -> Result<bool, E>) -> Result<usize, E> {
-        let (mut low, mut high) = (0, self.sorted_len);
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if is_before(self.sorted(middle).1)? {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
+/// Returns the first of the `positions` that does not satisfy `is_before`, by binary search.
+pub(super) fn partition<E>(
+    positions: Range<usize>,
+    mut is_before: impl FnMut(usize) -> Result<bool, E>,
+) -> Result<usize, E> {
+    let Range { start: mut low, end: mut high } = positions;
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if is_before(middle)? {
+            low = middle + 1;
+        } else {
+            high = middle;
         }
-        Ok(low)
     }
+    Ok(low)
 }

@@ -4,15 +4,13 @@
 //! which can read everything written up to that point. While such a handle exists, none of that data is overwritten.
 
 use super::record::Record;
-use super::totals::Contribution;
-use super::{SegmentCut, Totals};
 use crate::command::Stored;
 use crate::env::BLOCK;
 use crate::env::map::{Appender, ReadAround, Reader};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
-use crate::key::{Key, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN};
-use std::path::PathBuf;
+use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Prefetch distance, in records, when reading keys.
@@ -91,23 +89,13 @@ impl SegmentFile {
         Ok(Some(record))
     }
 
-    /// Verifies all records of a cut and checks that they add up to its totals (S3). Checksums alone cannot detect a
-    /// stale record left by a lost write.
-    pub(crate) fn scrub(&self, cut: &SegmentCut, seed: u64) -> Result<(), Fault> {
-        let _read_around = self.read_around();
-        let (mut offset, mut totals) = (PAGE_LEN as u64, Totals::default());
-        while offset < cut.length {
-            let record = self.record(offset)?;
-            self.stored(&record)?;
-            let hash = KeyHash::of(record.key, seed);
-            let old = self.version_at(record, offset)?.map(|previous| Contribution::of(&previous.head, hash));
-            totals.replace(record.key.space, old.unwrap_or_default(), Contribution::of(&record.head, hash));
-            offset = record.end();
-        }
-        if totals != cut.totals {
-            return Err(self.damaged(cut.length, &format!("S3: records do not add up to {}", cut.totals)));
-        }
-        Ok(())
+    /// Returns the file's header page, which is not verified.
+    pub(super) fn header_page(&self) -> Option<&[u8]> {
+        self.reader.get(0, PAGE_LEN)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     #[cold]

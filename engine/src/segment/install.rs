@@ -11,6 +11,7 @@ use super::backup_backed::{self, BackupBacked};
 use super::file::{AppendFile, RecordFile};
 use super::image::Image;
 use super::installed::{ImageAt, Installed};
+use super::rebuild::{DISAGREES, ImageRepairs};
 use super::{SegmentCut, Totals};
 use crate::env::map::Appender;
 use crate::env::{Environment, Open};
@@ -61,6 +62,7 @@ pub(crate) struct Place {
     pub(crate) images: Arc<PathBuf>,
     /// Directory of the newest checkpoint, which holds the images of segments not yet installed.
     pub(crate) checkpoint: Arc<Mutex<Option<PathBuf>>>,
+    pub(crate) image_repairs: Arc<ImageRepairs>,
     pub(crate) seed: u64,
     pub(crate) segments: u16,
     /// Segments that exist only in the backup being restored.
@@ -152,28 +154,64 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
     let file = AppendFile::new(appender, path);
     check_header(place, id, cut.generation, &file)?;
     installed.file = RecordFile::Appended(file);
-    installed.covered = PAGE_LEN as u64;
-    if let Some((covered, totals, image)) = usable_image(place, id, cut) {
-        installed.covered = covered;
-        installed.image_at = ImageAt::Checkpoint;
-        installed.image = image;
-        (installed.totals, installed.covered_totals) = (totals, totals);
-    }
-    installed.imaged = installed.covered;
     let _read_around = installed.file.read_around();
-    let mut offset = installed.covered;
-    let counts = installed.covered <= MAX_COUNTED || installed.covered == cut.length;
-    while offset < cut.length {
-        offset = installed.follow_record(offset, counts)?;
+    let image_path = place.checkpoint.lock().as_ref().map(|folder| folder.join(Place::image_name(id, cut.generation)));
+    let mut corruption = None;
+    // Startup never uses images outside checkpoints, because they may cover records lost in a crash.
+    if let Some(path) = image_path {
+        match open_image(place, id, cut.generation, &path) {
+            Ok(Some((covered, totals, image))) if covered <= cut.length => {
+                (installed.image, installed.image_at) = (image.into(), ImageAt::Checkpoint);
+                (installed.totals, installed.covered_totals) = (totals, totals);
+                let Err(fault) = installed.index_tail(covered, cut) else { return Ok(installed) };
+                if !installed.has_intact_records(covered, cut.length) {
+                    return Err(fault);
+                }
+                // The image may be what is wrong. The records alone decide that.
+                corruption = Some(Fault::corrupt(&path, 0, DISAGREES));
+                installed = Installed { file: installed.file, ..Installed::empty(place, id, cut.generation) };
+            }
+            Ok(_) => {}
+            Err(fault @ Fault::Corrupt { .. }) => corruption = Some(fault),
+            Err(fault) => {
+                tracing::warn!(%fault, "index image is unusable; rebuilding the index from the segment's records");
+            }
+        }
     }
-    if !counts {
-        installed.totals = cut.totals;
-    }
-    if offset != cut.length || installed.totals != cut.totals {
-        let what = format!("S3: records add up to {}, but the checkpoint has {}", installed.totals, cut.totals);
-        return Err(installed.damaged(cut.length, &what));
+    installed.index_tail(PAGE_LEN as u64, cut)?;
+    if let Some(fault) = corruption {
+        place.image_repairs.request(id, fault);
     }
     Ok(installed)
+}
+
+impl Installed {
+    /// Verifies and indexes the records of a cut that follow the `covered` bytes of the image.
+    fn index_tail(&mut self, covered: u64, cut: &SegmentCut) -> Result<(), Fault> {
+        (self.covered, self.imaged) = (covered, covered);
+        let mut offset = covered;
+        let counts = covered <= MAX_COUNTED || covered == cut.length;
+        while offset < cut.length {
+            offset = self.follow_record(offset, counts)?;
+        }
+        if !counts {
+            self.totals = cut.totals;
+        }
+        if offset != cut.length || self.totals != cut.totals {
+            let what = format!("S3: records add up to {}, but the checkpoint has {}", self.totals, cut.totals);
+            return Err(self.damaged(cut.length, &what));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the records between two offsets pass their checksums.
+    fn has_intact_records(&self, mut offset: u64, end: u64) -> bool {
+        while offset < end {
+            let Some(record) = self.record(offset).ok().filter(|record| record.stored().is_ok()) else { return false };
+            offset = record.end();
+        }
+        true
+    }
 }
 
 fn map(place: &Place, cut: &SegmentCut, path: &Path) -> Result<Appender, Fault> {
@@ -192,19 +230,6 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, file: &App
         return Err(file.damaged(0, &format!("file header is ({header}), expected ({expected})")));
     }
     Ok(())
-}
-
-/// Opens the checkpoint's image of a segment. Startup never uses images outside checkpoints, because they may cover
-/// records lost in a crash.
-fn usable_image(place: &Place, id: SegmentId, cut: &SegmentCut) -> Option<(u64, Totals, Image)> {
-    let path = place.checkpoint.lock().as_ref()?.join(Place::image_name(id, cut.generation));
-    match open_image(place, id, cut.generation, &path) {
-        Ok(found) => found.filter(|(covered, _, _)| *covered <= cut.length),
-        Err(fault) => {
-            tracing::warn!(%fault, "index image is unusable; rebuilding the index from the segment's records");
-            None
-        }
-    }
 }
 
 /// Opens an image. Returns `None` if the file does not exist.

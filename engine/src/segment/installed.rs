@@ -12,6 +12,7 @@ use super::backup_backed::whole_pages;
 use super::delta::{Delta, DeltaSlot};
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
+use super::rebuild::ReadError;
 use super::record::{Content, Head, Kind, Record};
 use super::totals::{Contribution, SpaceCount};
 use super::zone_map::ZoneMap;
@@ -23,6 +24,7 @@ use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyHash, SegmentId, Space};
 use crate::position::Revision;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,7 +56,12 @@ pub(crate) struct Installed {
     pub(super) generation: Generation,
     pub(super) place: super::Place,
     pub(super) file: RecordFile,
-    pub(super) image: Image,
+    /// Any [read](Installed::read_image) may have to rebuild it.
+    pub(super) image: RefCell<Image>,
+    /// Offset of the last record that was added to the index, or 0.
+    pub(super) last_indexed: u64,
+    /// Offset of the corrupt record at which the last rebuild of the image failed.
+    pub(super) unreadable: Cell<Option<u64>>,
     /// Length of the file that the image on disk covers.
     pub(super) covered: u64,
     /// Totals of the covered prefix, ignoring versions appended after it.
@@ -81,7 +88,9 @@ impl Installed {
             generation,
             place: place.clone(),
             file: RecordFile::Nothing,
-            image: Image::empty(),
+            image: RefCell::new(Image::empty()),
+            last_indexed: 0,
+            unreadable: Cell::default(),
             covered: 0,
             covered_totals: Totals::default(),
             is_image_stale: false,
@@ -133,7 +142,7 @@ impl Installed {
 
     /// Returns the number of keys in the image and in the delta, including tombstones.
     pub fn index_len(&self) -> (usize, usize) {
-        (self.image.len(), self.delta.len())
+        (self.image.borrow().len(), self.delta.len())
     }
 
     /// Hashes a key with the cluster's seed.
@@ -151,7 +160,7 @@ impl Installed {
     /// Returns the image bucket to prefetch for a key.
     #[inline]
     pub fn slot_of(&self, hash: KeyHash) -> Option<Needed> {
-        self.image.needed(hash.digest())
+        self.image.borrow().needed(hash.digest())
     }
 
     /// Reports the memory to prefetch for a key: its probable record and, for a write, the destination of the new
@@ -159,14 +168,14 @@ impl Installed {
     pub fn records_of(&self, hash: KeyHash, access: Access, frozen: u64, needed: &mut impl FnMut(Needed)) {
         let RecordFile::Appended(AppendFile { appender, .. }) = &self.file else { return };
         let (len, frozen) = (self.usual_len(), frozen.max(self.given()));
-        let mut found = None;
-        let mut take = |offset| {
-            found = Some(offset);
-            Ok::<bool, Infallible>(true)
-        };
-        if let Ok(None) = self.image.find(hash.digest(), &mut take) {
-            let _ = self.delta.find(hash.digest(), &mut take);
+        let (image, digest) = (self.image.borrow(), hash.digest());
+        if let Some(checksum) = image.needed_checksum(digest) {
+            checksum.ask();
         }
+        let found = image.guess(digest).or_else(|| {
+            let Ok(found) = self.delta.find(digest, |_| Ok::<bool, Infallible>(true));
+            found.map(|(_, offset)| offset)
+        });
         match found {
             Some(offset) if offset >= frozen || access == Access::Read => needed(appender.needed(offset, len)),
             None if access == Access::Read => {}
@@ -196,28 +205,27 @@ impl Installed {
             if candidate.key == key {
                 record = Some(candidate);
             }
-            Ok(record.is_some())
+            Ok::<bool, Fault>(record.is_some())
         };
-        let found = match self.image.find(hash.digest(), &mut is_it)? {
-            Some((slot, _)) => Some(Found::Image(slot)),
+        let found = match self.read_image(|image| image.find(hash.digest(), |offset| Ok(is_it(offset)?)))? {
+            Some(slot) => Some(Found::Image(slot)),
             None => self.delta.find(hash.digest(), &mut is_it)?.map(|(slot, _)| Found::Delta(slot)),
         };
         Ok(found.zip(record))
     }
 
     /// Finds the slot that points to `offset`, without reading any record.
-    fn find_offset(&self, hash: KeyHash, offset: u64) -> Option<Found> {
-        let is_it = |other| Ok::<_, Infallible>(other == offset);
-        if let Ok(Some((slot, _))) = self.image.find(hash.digest(), is_it) {
-            return Some(Found::Image(slot));
+    fn find_offset(&self, hash: KeyHash, offset: u64) -> Result<Option<Found>, Fault> {
+        if let Some(slot) = self.read_image(|image| image.find(hash.digest(), |other| Ok(other == offset)))? {
+            return Ok(Some(Found::Image(slot)));
         }
-        let Ok(found) = self.delta.find(hash.digest(), is_it);
-        found.map(|(slot, _)| Found::Delta(slot))
+        let Ok(found) = self.delta.find(hash.digest(), |other| Ok::<_, Infallible>(other == offset));
+        Ok(found.map(|(slot, _)| Found::Delta(slot)))
     }
 
     /// Returns whether the record at `offset`, whose key hashes to `hash`, is that key's newest version.
-    pub(super) fn is_newest(&self, hash: KeyHash, offset: u64) -> bool {
-        self.find_offset(hash, offset).is_some()
+    pub(super) fn is_newest(&self, hash: KeyHash, offset: u64) -> Result<bool, Fault> {
+        Ok(self.find_offset(hash, offset)?.is_some())
     }
 
     /// Returns a key's newest record, which may be a tombstone.
@@ -228,18 +236,18 @@ impl Installed {
 
     /// Returns the offsets of the newest records of all keys with this hash, including tombstones.
     pub(crate) fn offsets_with(&self, hash: KeyHash) -> Result<Vec<u64>, Fault> {
-        let mut offsets = Vec::new();
-        if !self.file.is_there() {
-            return Ok(offsets);
-        }
-        let mut look = |offset| {
+        let look = |offset, offsets: &mut Vec<u64>| {
             if self.hash(self.record(offset)?.key) == hash {
                 offsets.push(offset);
             }
             Ok::<bool, Fault>(false)
         };
-        self.image.find(hash.digest(), &mut look)?;
-        self.delta.find(hash.digest(), &mut look)?;
+        let mut offsets = self.read_image(|image| {
+            let mut offsets = Vec::new();
+            image.find::<ReadError>(hash.digest(), |offset| Ok(look(offset, &mut offsets)?))?;
+            Ok(offsets)
+        })?;
+        self.delta.find(hash.digest(), |offset| look(offset, &mut offsets))?;
         Ok(offsets)
     }
 
@@ -372,7 +380,7 @@ impl Installed {
         if hash.segment(self.place.segments) != self.id {
             return Err(self.damaged(offset, "record key belongs to another segment"));
         }
-        let found = self.find_offset(hash, head.previous);
+        let found = self.find_offset(hash, head.previous)?;
         if found.is_none() && head.previous != 0 {
             return Err(self.damaged(offset, "record does not point to its key's previous version"));
         }
@@ -392,8 +400,9 @@ impl Installed {
     }
 
     fn set_newest(&mut self, hash: KeyHash, found: Option<Found>, offset: u64) {
+        self.last_indexed = offset;
         match found {
-            Some(Found::Image(slot)) => self.image.set(slot, offset),
+            Some(Found::Image(slot)) => self.image.get_mut().set(slot, offset),
             Some(Found::Delta(slot)) => self.delta.set(slot, offset),
             None => self.delta.insert(hash.digest(), offset),
         }

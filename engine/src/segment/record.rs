@@ -215,7 +215,8 @@ pub struct Record<'a> {
     pub offset: u64,
     /// The key.
     pub key: Key<'a>,
-    unchecked_value: &'a [u8],
+    /// The value and the padding.
+    unchecked: &'a [u8],
 }
 
 impl<'a> Record<'a> {
@@ -232,8 +233,7 @@ impl<'a> Record<'a> {
         if head_crc(&fixed[4..], key) != u32_at(fixed, 0) {
             return Err("checksum mismatch in record header or key");
         }
-        let unchecked_value = &whole[value_offset..value_offset + head.value_len as usize];
-        Ok(Record { head, offset, key: Key::new(head.space, key), unchecked_value })
+        Ok(Record { head, offset, key: Key::new(head.space, key), unchecked: &whole[value_offset..] })
     }
 
     /// Returns the record length stored in the head at `offset`, for callers that must load the record before verifying
@@ -262,11 +262,22 @@ impl<'a> Record<'a> {
     /// A description of the corruption.
     #[inline]
     pub fn value(&self) -> Result<&'a [u8], &'static str> {
-        if crc32fast::hash(self.unchecked_value) == self.head.value_crc {
-            Ok(self.unchecked_value)
-        } else {
-            Err("checksum mismatch in record value")
-        }
+        let value = self.unchecked_value();
+        if crc32fast::hash(value) == self.head.value_crc { Ok(value) } else { Err("checksum mismatch in record value") }
+    }
+
+    #[inline]
+    fn unchecked_value(&self) -> &'a [u8] {
+        &self.unchecked[..self.head.value_len as usize]
+    }
+
+    /// Verifies the padding, which no checksum covers.
+    ///
+    /// # Errors
+    /// A description of the corruption.
+    pub fn check_padding(&self) -> Result<(), &'static str> {
+        let padding = &self.unchecked[self.head.value_len as usize..];
+        if padding.iter().all(|&byte| byte == 0) { Ok(()) } else { Err("record padding is not zero") }
     }
 
     /// Verifies the value and returns the version as commands see it, or `None` for a tombstone.
@@ -285,7 +296,7 @@ impl<'a> Record<'a> {
     #[inline]
     pub fn stored_unverified(&self) -> Option<Stored<'a>> {
         let Head { kind, value_type, revision, expires_at_ms, .. } = self.head;
-        (kind == Kind::Put).then_some(Stored { value_type, value: self.unchecked_value, revision, expires_at_ms })
+        (kind == Kind::Put).then_some(Stored { value_type, value: self.unchecked_value(), revision, expires_at_ms })
     }
 
     /// Returns the offset of the next record.

@@ -6,13 +6,17 @@
 //!
 //! For a checkpoint, the image is built as of the cut: each key written since is rolled back along its version chain.
 
+use super::backup_backed::recreate;
+use super::check::check_and_index;
+use super::delta::partition;
 use super::file::{RecordFile, SegmentFile};
-use super::image::Image;
+use super::image::{Image, ImageBuilder};
 use super::installed::{ImageAt, Installed};
 use super::{Place, Segment, SegmentCut, install};
-use crate::env::{Disk, Open};
+use crate::env::{Disk, DiskFile};
 use crate::error::Fault;
-use crate::key::KeyHash;
+use crate::files;
+use crate::key::{KeyHash, SegmentId};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -55,13 +59,13 @@ impl Installed {
 
     /// Returns whether an image should be built as of `cut`.
     pub fn wants_image_for(&self, cut: &SegmentCut) -> bool {
-        let (tail, keys) = (cut.length.saturating_sub(self.imaged), self.image.len() + self.delta.len());
+        let (tail, keys) = (cut.length.saturating_sub(self.imaged), self.image.borrow().len() + self.delta.len());
         self.generation == cut.generation && is_image_due(tail, keys as u64)
     }
 
     /// Returns whether a due refresh can be deferred until a checkpoint has taken the existing image.
     pub fn can_wait_for_image(&self) -> bool {
-        self.delta.len() <= LONG_DELTA.max(self.image.len() / 3)
+        self.delta.len() <= LONG_DELTA.max(self.image.borrow().len() / 3)
     }
 
     /// Returns the file length, in bytes, that the image in use covers.
@@ -90,7 +94,7 @@ pub(crate) struct NextImage {
     file: SegmentFile,
     /// The state that the image indexes.
     cut: SegmentCut,
-    image: Image,
+    image: ImageBuilder,
 }
 
 impl NextImage {
@@ -107,7 +111,7 @@ impl NextImage {
         installed.sort()?;
         let Some(file) = installed.share() else { return Ok(None) };
         let (place, is_past) = (installed.place.clone(), cut.length < installed.length());
-        let mut image = installed.image.snapshot();
+        let mut image = installed.read_image(|image| Ok(image.snapshot()?))?;
         let mut added: Vec<(u32, u64)> =
             (0..installed.delta.len()).map(|number| installed.delta.sorted(number)).collect();
         drop(guard);
@@ -142,7 +146,10 @@ impl NextImage {
             let tail = old.length();
             if tail - indexed <= swap_tail(rounds) {
                 new.index_records(indexed, tail)?;
-                assert_eq!(new.totals, old.totals, "S3: the new index has the same totals as the old one");
+                if new.totals != old.totals {
+                    let what = format!("S3: records add up to {}, but the totals are {}", new.totals, old.totals);
+                    return Err(old.damaged(tail, &what));
+                }
                 new.file = std::mem::take(&mut old.file);
                 (new.tombstone_horizon, new.zone_map) = (old.tombstone_horizon, std::mem::take(&mut old.zone_map));
                 let old = guard.replace(new, false);
@@ -169,12 +176,13 @@ fn read_new_keys(segment: &Segment) -> Result<(), Fault> {
 }
 
 /// Returns, for each of the sorted `added` keys, the number of image keys that precede it.
-fn positions_in(image: &Image, added: &[(u32, u64)], file: &SegmentFile) -> Result<Vec<usize>, Fault> {
+fn positions_in(image: &ImageBuilder, added: &[(u32, u64)], file: &SegmentFile) -> Result<Vec<usize>, Fault> {
     let new = file.keys(added.iter().map(|(_, offset)| *offset));
     if added.len() * SEARCH_COST < image.len() {
-        return new.map(|key| key.and_then(|key| image.partition(|other| Ok(file.record(other)?.key < key)))).collect();
+        let position = |key| partition(0..image.len(), |at| Ok(file.record(image.sorted(at))?.key < key));
+        return new.map(|key| key.and_then(position)).collect();
     }
-    let mut old = file.keys((0..image.len()).map(|number| image.offset(image.sorted(number))));
+    let mut old = file.keys((0..image.len()).map(|number| image.sorted(number)));
     let (mut next, mut position) = (old.next().transpose()?, 0);
     let mut positions = Vec::with_capacity(added.len());
     for key in new {
@@ -188,7 +196,12 @@ fn positions_in(image: &Image, added: &[(u32, u64)], file: &SegmentFile) -> Resu
 }
 
 /// Rolls a copy of the index back to the file's first `length` bytes, which must contain every key of the image.
-fn go_back(file: &SegmentFile, length: u64, image: &mut Image, added: &mut Vec<(u32, u64)>) -> Result<(), Fault> {
+fn go_back(
+    file: &SegmentFile,
+    length: u64,
+    image: &mut ImageBuilder,
+    added: &mut Vec<(u32, u64)>,
+) -> Result<(), Fault> {
     let then = |offset: u64| -> Result<Option<u64>, Fault> {
         if offset < length {
             return Ok(Some(offset));
@@ -215,7 +228,7 @@ impl Installed {
 
     /// Adopts an image that covers the file up to `covered`. The image is written to a file and mapped so that it uses
     /// no heap memory; it stays in memory if the disk is full or mapping fails.
-    pub(super) fn use_image(&mut self, image: Image, covered: u64) -> Result<(), Fault> {
+    pub(super) fn use_image(&mut self, image: ImageBuilder, covered: u64) -> Result<(), Fault> {
         let (place, id, generation) = (&self.place, self.id, self.generation);
         let path = place.image_path(id, generation);
         if !write_image(
@@ -223,7 +236,7 @@ impl Installed {
             &path,
             &image.encode(id, generation, place.seed, covered, self.totals),
         )? {
-            (self.image, self.imaged) = (image, covered);
+            (self.image, self.imaged) = (image.finish().into(), covered);
             return Ok(());
         }
         let opened = install::open_image(place, id, generation, &path).unwrap_or_else(|fault| {
@@ -232,10 +245,10 @@ impl Installed {
         });
         match opened {
             Some((_, _, image)) => {
-                (self.image, self.covered, self.image_at) = (image, covered, ImageAt::Images);
+                (self.image, self.covered, self.image_at) = (image.into(), covered, ImageAt::Images);
                 (self.imaged, self.covered_totals, self.is_image_stale) = (covered, self.totals, false);
             }
-            None => (self.image, self.imaged) = (image, covered),
+            None => (self.image, self.imaged) = (image.finish().into(), covered),
         }
         Ok(())
     }
@@ -254,20 +267,18 @@ impl Installed {
     }
 }
 
+/// Writes an image to a new file, in place of one that an earlier attempt has left.
+fn create_image(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> std::io::Result<Arc<dyn DiskFile>> {
+    let file = recreate(disk, path)?;
+    file.allocate(bytes.len() as u64)?;
+    file.write_all_at(bytes, 0)?;
+    Ok(file)
+}
+
 /// Writes an image to a temporary file and renames it to `path`. Returns `false` if the disk is full.
 fn write_image(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<bool, Fault> {
     let new_path = path.with_extension("new");
-    let write = || -> std::io::Result<()> {
-        match disk.remove_file(&new_path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let file = disk.open(&new_path, Open::CreateNew)?;
-        file.allocate(bytes.len() as u64)?;
-        file.write_all_at(bytes, 0)?;
-        disk.rename(&new_path, path)
-    };
-    match write() {
+    match create_image(disk, &new_path, bytes).and_then(|_| disk.rename(&new_path, path)) {
         Ok(()) => Ok(true),
         Err(error) if crate::env::is_disk_full(&error) => {
             let _ = disk.remove_file(&new_path);
@@ -275,6 +286,30 @@ fn write_image(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<bool, Fault
         }
         Err(error) => Err(Fault::io("writing", path)(error)),
     }
+}
+
+/// Durably replaces a segment's image in a checkpoint `folder` with one that is built from the records there. If they
+/// are corrupt or the disk is full, only removes the image. The caller must prevent concurrent refreshes.
+pub(crate) fn replace_image(place: &Place, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault> {
+    let disk = place.environment.disk.as_ref();
+    let path = folder.join(Place::image_name(id, cut.generation));
+    // A checkpoint's folder must never hold a temporary file.
+    let new_path = place.image_path(id, cut.generation).with_extension("new");
+    let replace = || {
+        let (segment, file) = files::open(disk, folder.join(Place::segment_name(id, cut.generation)))?;
+        let bytes = check_and_index(place, id, cut, (&segment, file))?;
+        let new = create_image(disk, &new_path, &bytes).map_err(Fault::io("writing", &new_path))?;
+        new.sync_data().map_err(Fault::sync(&new_path))?;
+        // Otherwise the rename could become durable for an earlier file of that name.
+        disk.sync_folder(&place.images).map_err(Fault::sync(&place.images))?;
+        disk.rename(&new_path, &path).map_err(Fault::io("renaming", &new_path))
+    };
+    if let Err(fault) = replace() {
+        tracing::warn!(%fault, "cannot replace a checkpoint's index image; removing it");
+        let _ = disk.remove_file(&new_path);
+        disk.remove_file(&path).map_err(Fault::io("removing", &path))?;
+    }
+    disk.sync_folder(folder).map_err(Fault::sync(folder))
 }
 
 impl Segment {
@@ -285,7 +320,7 @@ impl Segment {
     /// holding the lock; they stay correct because data below the cut no longer changes.
     ///
     /// # Errors
-    /// Disk errors and corruption.
+    /// Disk errors.
     pub(crate) fn has_image_for(&self, cut: &SegmentCut) -> Result<bool, Fault> {
         let Some(guard) = self.lock_installed() else { return Ok(false) };
         let it = guard.installed();
@@ -296,14 +331,20 @@ impl Segment {
             return Ok(true);
         }
         let (path, totals) = (it.place.image_path(it.id, it.generation), it.covered_totals);
-        let disk = Arc::clone(&it.place.environment.disk);
+        let (disk, repairs) = (Arc::clone(&it.place.environment.disk), Arc::clone(&it.place.image_repairs));
         drop(guard);
         let bytes = match disk.read(&path, u64::MAX) {
             // The state was replaced in the meantime.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
             result => result.map_err(Fault::io("reading", &path))?,
         };
-        let bytes = Image::with_totals(bytes, totals).map_err(|what| Fault::corrupt(&path, 0, what))?;
+        let bytes = match Image::with_totals(bytes, totals) {
+            Ok(bytes) => bytes,
+            Err(what) => {
+                repairs.request(self.id, Fault::corrupt(&path, 0, what));
+                return Ok(false);
+            }
+        };
         let is_written = write_image(disk.as_ref(), &path, &bytes)?;
         if let Some(mut guard) = self.lock_installed().filter(|guard| guard.installed().generation == cut.generation) {
             guard.installed_mut().is_image_stale = !is_written;

@@ -1,7 +1,10 @@
 //! Iteration over a segment's keys: in key order for ranges, in digest order for scans.
 
+use super::delta::partition;
 use super::file::SegmentFile;
+use super::image::Image;
 use super::installed::Installed;
+use super::rebuild::ReadError;
 use super::record::Record;
 use crate::command::{Order, Range};
 use crate::error::Fault;
@@ -50,9 +53,20 @@ impl Installed {
         order: Order,
         limit: usize,
     ) -> Result<Vec<u64>, Fault> {
-        let keyed = |offset: u64| Ok::<_, Fault>((offset, self.record(offset)?.key));
+        self.read_image(|image| self.merge_offsets(image, space, range, order, limit))
+    }
+
+    fn merge_offsets(
+        &self,
+        image: &Image,
+        space: Space,
+        range: &Range,
+        order: Order,
+        limit: usize,
+    ) -> Result<Vec<u64>, ReadError> {
+        let keyed = |offset: u64| Ok::<_, ReadError>((offset, self.record(offset)?.key));
         // Finds the end of the range at which the walk begins.
-        let is_below = |offset: u64| -> Result<bool, Fault> {
+        let is_below = |offset: u64| -> Result<bool, ReadError> {
             if order == Order::Ascending && space == Space::DEFAULT && range.start == Bound::Unbounded {
                 return Ok(false);
             }
@@ -65,10 +79,10 @@ impl Installed {
         };
         let positions =
             |begin: usize, len: usize| order.arrange(if order == Order::Ascending { begin..len } else { 0..begin });
-        let mut image = positions(self.image.partition(is_below)?, self.image.len())
-            .map(|at| keyed(self.image.offset(self.image.sorted(at))));
-        let mut delta =
-            positions(self.delta.partition(is_below)?, self.delta.len()).map(|at| keyed(self.delta.sorted(at).1));
+        let image_begin = partition(0..image.len(), |at| is_below(image.sorted(at)?))?;
+        let delta_begin = partition(0..self.delta.len(), |at| is_below(self.delta.sorted(at).1))?;
+        let mut image = positions(image_begin, image.len()).map(|at| keyed(image.sorted(at)?));
+        let mut delta = positions(delta_begin, self.delta.len()).map(|at| keyed(self.delta.sorted(at).1));
         let (mut from_image, mut from_delta) = (image.next().transpose()?, delta.next().transpose()?);
         let mut offsets = Vec::new();
         while offsets.len() < limit {
@@ -111,14 +125,15 @@ impl Installed {
     ) -> Result<u64, Fault> {
         let _read_around = self.file.read_around();
         let ask = |offset, len| self.file.ask(offset, len);
-        self.scan_step(digests, limit).visit(reading, ask, |offset| self.record(offset), visit)
+        self.scan_step(digests, limit)?.visit(reading, ask, |offset| self.record(offset), visit)
     }
 
     /// Collects the offsets that [`Installed::scan_between`] would visit, without reading any record.
-    pub(crate) fn scan_step(&self, digests: ops::Range<u64>, limit: usize) -> ScanStep {
+    pub(crate) fn scan_step(&self, digests: ops::Range<u64>, limit: usize) -> Result<ScanStep, Fault> {
         let (mut offsets, wanted) = match u32::try_from(digests.start) {
             Ok(from) => {
-                let (offsets, covered) = self.image.offsets_between(from, digests.end, limit);
+                let (offsets, covered) =
+                    self.read_image(|image| Ok(image.offsets_between(from, digests.end, limit)?))?;
                 (offsets, digests.start..covered.min(digests.end))
             }
             Err(_) => (Vec::new(), digests.start..digests.start),
@@ -126,21 +141,22 @@ impl Installed {
         offsets.extend(
             self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
         );
-        ScanStep { offsets, wanted, seed: self.place.seed, usual_len: self.usual_len() }
+        Ok(ScanStep { offsets, wanted, seed: self.place.seed, usual_len: self.usual_len() })
     }
 
     /// Like [`Installed::scan_step`], but collects about `limit` keys that may have been written or deleted after
     /// `since`. `since` must not precede the instance at which the segment was installed.
-    pub(crate) fn changes_step(&self, from: u32, since: Instance, limit: usize) -> ScanStep {
+    pub(crate) fn changes_step(&self, from: u32, since: Instance, limit: usize) -> Result<ScanStep, Fault> {
         let (mut offsets, mut sifted) = (Vec::new(), 0);
         let is_changed = |offset: &u64| self.zone_map.may_be_after(*offset, since);
         let mut end = u64::from(from);
         if !self.zone_map.has_any_after(since) {
-            return ScanStep { offsets, wanted: end..1 << 32, seed: self.place.seed, usual_len: 0 };
+            return Ok(ScanStep { offsets, wanted: end..1 << 32, seed: self.place.seed, usual_len: 0 });
         }
         let limit = limit.max(1);
         while let Some(start) = u32::try_from(end).ok().filter(|_| offsets.len() < limit && sifted < SIFTED_PER_LOCK) {
-            let (some, covered) = self.image.offsets_between(start, 1 << 32, limit - offsets.len());
+            let wanted = limit - offsets.len();
+            let (some, covered) = self.read_image(|image| Ok(image.offsets_between(start, 1 << 32, wanted)?))?;
             (sifted, end) = (sifted + some.len(), covered);
             offsets.extend(some.into_iter().filter(is_changed));
         }
@@ -154,7 +170,7 @@ impl Installed {
         // A key that overflowed its bucket is found again with the following buckets.
         offsets.sort_unstable();
         offsets.dedup();
-        ScanStep { offsets, wanted: from.into()..end, seed: self.place.seed, usual_len: self.usual_len() }
+        Ok(ScanStep { offsets, wanted: from.into()..end, seed: self.place.seed, usual_len: self.usual_len() })
     }
 }
 

@@ -9,7 +9,7 @@ use crate::command::{
     evaluate, evaluate_locally, read_local,
 };
 use crate::error::Fault;
-use crate::key::{Key, SegmentId, Space, record_len};
+use crate::key::{Key, SegmentId, Space, ValueType, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Guard, Installed, Kind};
 use smallvec::SmallVec;
@@ -17,7 +17,8 @@ use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 
 impl Store {
-    /// Executes a command atomically: if it returns a fault, the command had no effect.
+    /// Executes a command atomically: if it returns a fault, the command had no effect, or it took effect on all keys
+    /// but those whose records are corrupt.
     ///
     /// Commands that touch the same keys must be executed in revision order (E1); others may run concurrently. See
     /// [`Store::note_ahead`] for an exception.
@@ -186,8 +187,8 @@ impl Store {
         Ok(guard.installed().newest(hash, key)?.is_some_and(|record| record.head.kind == Kind::Put))
     }
 
-    /// Returns the size of a key's value, even if it has expired, without verifying the value. The size is 0 if the key
-    /// is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
+    /// Returns the size of a key's value, even if it has expired, without reading a string's value. The size is 0 if
+    /// the key is absent or its record is corrupt, and the maximum value length if the segment's lock is not available
     /// promptly.
     pub fn size_of(&self, key: Key<'_>) -> Size {
         let hash = self.hash(key);
@@ -197,7 +198,11 @@ impl Store {
             let value_len = self.data.format.shape.max_value_len as usize;
             return Size { value_len, unseen_len: MAX_WRITTEN_LEN as u64, ..Size::default() };
         };
-        let stored = guard.installed().newest(hash, key).ok().flatten().and_then(|record| record.stored_unverified());
+        let stored =
+            guard.installed().newest(hash, key).ok().flatten().and_then(|record| match record.head.value_type {
+                ValueType::String => record.stored_unverified(),
+                _ => record.stored().ok()?,
+            });
         let size = Size::of_string(stored.map_or(0, |stored| stored.value.len()));
         let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Head::of) else { return size };
         Size { elements, data_len, longest_node: tree.map_or(0, |tree| self.long_nodes.longest(tree)), ..size }
@@ -302,7 +307,7 @@ impl Store {
         effects: &[Effect],
         revision_at: impl Fn(usize) -> Revision,
     ) -> Result<(), Fault> {
-        // Reserving space is the only step that can fail, so do it before changing anything.
+        // Apart from corruption, reserving space is the only step that can fail, so do it before changing anything.
         match effects {
             [Effect::Flush, after @ ..] => {
                 let room = space_for(locked, after);
@@ -320,6 +325,7 @@ impl Store {
                 }
             }
         }
+        let mut result = Ok(());
         for (at, effect) in effects.iter().enumerate() {
             self.long_nodes.record(effect);
             let revision = revision_at(at);
@@ -332,10 +338,13 @@ impl Store {
                 Effect::Flush => continue,
             };
             let hash = locked.hash(key.as_key());
-            locked.guard_mut(hash).append(hash, key.as_key(), &content)?;
+            // A key that cannot be written cannot be read either, so going on shows no reader a part of the command.
+            if let Err(fault) = locked.guard_mut(hash).append(hash, key.as_key(), &content) {
+                result = result.and(Err(fault));
+            }
             self.changes.record(key);
         }
-        Ok(())
+        result
     }
 
     /// Empties every segment by switching it to a new generation, whose file is created by the first write.

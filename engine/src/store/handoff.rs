@@ -96,8 +96,8 @@ impl PinnedCut {
         let Some(file) = file else { return Ok(1 << 32) };
         let mut found = Vec::new();
         let step = self.with(segment.index(), |installed| match among {
-            Among::All => Ok(installed.scan_step(from.into()..1 << 32, limit)),
-            Among::ChangedSince(instance) => Ok(installed.changes_step(from, instance, limit)),
+            Among::All => installed.scan_step(from.into()..1 << 32, limit),
+            Among::ChangedSince(instance) => installed.changes_step(from, instance, limit),
         })?;
         let covered = step.read(&file, Reading::Heads, &mut |hash, record| {
             if let Some(record) = file.version_at(*record, length)? {

@@ -311,7 +311,7 @@ impl View for PinnedCut {
             }
             let (file, length) = self.file(segment)?;
             let Some(file) = file else { return Ok(1 << 32) };
-            let step = self.with(segment, |installed| Ok(installed.scan_step(digest.into()..1 << 32, limit)))?;
+            let step = self.with(segment, |installed| installed.scan_step(digest.into()..1 << 32, limit))?;
             step.read(&file, Reading::Records, &mut |_, record| {
                 if record.key.space != space {
                     *passed += 1;

@@ -51,15 +51,27 @@ pub fn manifest(data: &[u8]) {
 }
 
 /// Fuzzes the index image reader with `data` as the raw file, and with its first half wrapped in a valid header page.
+/// Each file is also tried with a matching checksum, and read in full if it opens.
 pub fn image(data: &[u8]) {
-    let _ = Image::open(PrivateBytes::Owned(data.to_vec()));
+    read_image(data.to_vec());
     let (header, body) = data.split_at(data.len() / 2);
     for version in [1, 2] {
         let mut file = page_of_version(b"SKINKIDX", version, header);
         file.resize(file.len().max(PAGE_LEN), 0);
         file.extend_from_slice(body);
-        let _ = Image::open(PrivateBytes::Owned(file));
+        read_image(file);
     }
+}
+
+fn read_image(mut file: Vec<u8>) {
+    let _ = Image::open(PrivateBytes::Owned(file.clone()));
+    Image::put_checksum_right(&mut file);
+    let Ok((_, image)) = Image::open(PrivateBytes::Owned(file)) else { return };
+    let is_readable = (0..image.len()).all(|position| image.sorted(position).is_ok())
+        && image.offsets_between(0, 1 << 32, usize::MAX).is_ok()
+        && image.is_consistent(|offset| Some(offset as u32)).is_ok()
+        && image.snapshot().is_ok();
+    assert!(is_readable, "an image that opens must pass the checks of its lines");
 }
 
 /// Fuzzes the record reader at every aligned offset, then verifies and installs `data` as a segment file.

@@ -121,7 +121,7 @@ impl World {
             0..20 => engine.log_files().prepare(process.node.next_wal_file())?,
             20..25 => engine.checkpoints().images().refresh_images(0)?,
             25..28 => while engine.maintenance().remove_obsolete_file()? {},
-            28..31 => engine.store().scrub(chance as usize % engine.store().segment_count())?,
+            28..31 => engine.maintenance().scrub(chance as usize % engine.store().segment_count())?,
             31 => process.wants_space = true,
             _ => {}
         }

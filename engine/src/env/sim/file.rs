@@ -2,7 +2,7 @@
 
 use super::{FileId, SimDisk, World};
 use crate::env::DiskFile;
-use crate::env::map::{Appender, Backing, PrivateBytes};
+use crate::env::map::{Appender, Backing, PrivateBytes, SharedMemory};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl DiskFile for SimFile {
             let outcome = if self.durable { world.write_durably() } else { world.change() };
             // A power cut during a write tears it: only the live image gets the data.
             let content = world.file(self.id)?;
-            content.memory.write(offset as usize, bytes);
+            content.write(offset as usize, bytes);
             let (start, end) = (offset as usize, offset as usize + bytes.len());
             content.forgotten.retain(|range| range.start < start || range.end > end);
             if self.durable && outcome.is_err() {
@@ -155,6 +155,13 @@ impl DiskFile for SimFile {
     fn map_private(&self) -> io::Result<PrivateBytes> {
         let mut bytes = vec![0; self.len()? as usize];
         self.read_exact_at(&mut bytes, 0)?;
-        Ok(PrivateBytes::Owned(bytes))
+        let copy = Arc::new(SharedMemory::new(bytes.len())?);
+        copy.write(0, &bytes);
+        self.with(|world| {
+            let copies = &mut world.file(self.id)?.copies;
+            copies.retain(|copy| copy.strong_count() > 0);
+            copies.push(Arc::downgrade(&copy));
+            Ok(PrivateBytes::Simulated(copy))
+        })
     }
 }

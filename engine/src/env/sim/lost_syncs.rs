@@ -51,8 +51,7 @@ impl World {
         for (id, durable) in then.files {
             if let Ok(memory) = SharedMemory::new(self.max_file_len) {
                 memory.write(0, &durable);
-                let len = durable.len() as u64;
-                self.files.insert(id, Content { memory, len, allocated: len, durable, forgotten: Vec::new() });
+                self.files.insert(id, Content::new(memory, durable));
             }
         }
     }

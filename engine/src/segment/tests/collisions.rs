@@ -4,9 +4,8 @@ use super::harness::{SEED, place, space};
 use crate::env::sim::environment;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId};
 use crate::position::Revision;
-use crate::segment::image::Image;
+use crate::segment::image::{BadLine, Image, ImageBuilder};
 use crate::segment::{Content, Segment, SegmentCut};
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::OnceLock;
 
@@ -26,27 +25,23 @@ pub(super) fn keys(count: usize) -> Vec<KeyBuf> {
     found[..count].to_vec()
 }
 
-fn all<T>(result: Result<T, Infallible>) -> T {
-    match result {
-        Ok(value) => value,
-        Err(never) => match never {},
-    }
+fn has(image: &Image, digest: u32, offset: u64) -> bool {
+    image.find::<BadLine>(digest, |other| Ok(other == offset)).unwrap().is_some()
 }
 
 /// Checks that every entry is found by digest, in key order, and by a scan.
 fn check(digests: &[u32]) {
     let entries: Vec<(u32, u64)> = digests.iter().zip(1..).map(|(&digest, number)| (digest, number * 8)).collect();
-    let image = Image::build(&entries);
+    let image = ImageBuilder::of(&entries).finish();
     assert_eq!(image.len(), entries.len());
     for (number, &(digest, offset)) in entries.iter().enumerate() {
-        let (slot, _) = all(image.find(digest, |other| Ok(other == offset))).unwrap();
-        assert_eq!((image.offset(slot), image.sorted(number)), (offset, slot));
-        assert!(all(image.find(digest, |_| Ok(false))).is_none());
+        assert!(has(&image, digest, offset) && !has(&image, digest, offset + 1));
+        assert_eq!(image.sorted(number), Ok(offset));
     }
     for limit in [1, 5, 1000] {
         let (mut from, mut found) = (0_u64, Vec::new());
         while let Ok(digest) = u32::try_from(from) {
-            let (offsets, covered) = image.offsets_between(digest, 1 << 32, limit);
+            let (offsets, covered) = image.offsets_between(digest, 1 << 32, limit).unwrap();
             let is_wanted = |offset: &u64| (from..covered).contains(&u64::from(entries[*offset as usize / 8 - 1].0));
             found.extend(offsets.into_iter().filter(is_wanted));
             assert!(covered > from);
@@ -78,10 +73,11 @@ fn image_finds_keys_clustered_at_end() {
 fn clustered_low_digests_keep_lookups_short() {
     let digest = |number: u32| KeyHash::of(Key::from(&number.to_le_bytes()), SEED).digest() / 20;
     let entries: Vec<(u32, u64)> = (1..=20_000).map(|number| (digest(number), u64::from(number) * 8)).collect();
-    let image = Image::build(&entries);
-    let looked_at: usize = (1..=100).map(|number| image.offsets_between(digest(number), 1 << 32, 1).0.len()).sum();
+    let image = ImageBuilder::of(&entries).finish();
+    let looked_at: usize =
+        (1..=100).map(|number| image.offsets_between(digest(number), 1 << 32, 1).unwrap().0.len()).sum();
     assert!(looked_at < 100 * 1000, "{looked_at} keys in 100 lookups");
-    assert!(entries.iter().all(|&(digest, offset)| all(image.find(digest, |other| Ok(other == offset))).is_some()));
+    assert!(entries.iter().all(|&(digest, offset)| has(&image, digest, offset)));
 }
 
 #[test]

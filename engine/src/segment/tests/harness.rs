@@ -55,6 +55,7 @@ pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place
         images: folder("images"),
         backup_backed: Arc::default(),
         checkpoint: Arc::default(),
+        image_repairs: Arc::default(),
         seed: SEED,
         segments: 1,
         capacity: 1 << 30,

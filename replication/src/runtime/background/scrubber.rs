@@ -17,7 +17,7 @@ impl Worker {
         self.scrub_segment = segment + 1;
         let bytes = engine.store().segment_cuts()[segment].length;
         self.scrub_due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        match engine.store().scrub(segment) {
+        match engine.maintenance().scrub(segment) {
             // The scrubber skips segments that are not installed, such as those that could not be.
             Ok(())
                 if self.shared.options.cluster.is_none()

@@ -1,6 +1,6 @@
 //! One server that changes between the releases: its directory, backups, history and configuration.
 
-use super::{assert_no_way_back, copy, finalize, mark, restart_as, restore, try_restore, version, watchdog};
+use super::{assert_no_way_back, copy, files, finalize, mark, restart_as, restore, try_restore, version, watchdog};
 use crate::SMALL;
 use crate::redelivery::pop_without_reading;
 use skink_tests::Release::{self, Current, Previous};
@@ -62,6 +62,33 @@ fn either_release_opens_the_directory_until_finalization() {
         assert_no_way_back(&mut server);
         assert!(contents(&server) == expected);
     }
+}
+
+#[test]
+#[ignore = "builds the previous release"]
+fn either_release_extends_the_index_images_of_the_other() {
+    let _watchdog = watchdog("either_release_extends_the_index_images_of_the_other");
+    const KEYS: usize = 3000;
+    let folder = tempfile::tempdir().unwrap();
+    let options = ["--segments", "1", "--log-file-mb", "2", "--max-value-mb", "1"];
+    let mut server = Server::try_release_on(Previous, &folder.path().join("data"), &options).unwrap();
+    let mut images = BTreeSet::new();
+    for (round, next) in [Current, Previous, Current, Previous].into_iter().enumerate() {
+        // Half of the keys are new, and all of them are enough for a new image.
+        let (first, mut wire) = (round * KEYS / 2, server.wire());
+        let script = format!("for n = {first}, {} do redis.call('SET', n, ARGV[1]) end", first + KEYS - 1);
+        assert_eq!(wire.call(&[b"EVAL", script.as_bytes(), b"0", &[b'a' + round as u8; 100]]), b"$-1\r\n");
+        assert_eq!(wire.say("SAVE"), "+OK\\r\\n");
+        let expected = contents(&server);
+        server.stop();
+        let mut saved = files(&server.data().join("checkpoints")).into_iter();
+        let (_, image) = saved.rfind(|(path, _)| path.extension().is_some_and(|it| it == "idx")).unwrap();
+        assert!(images.insert(image), "round {round} has written an image");
+        [Previous, Current].into_iter().for_each(|release| assert_verifies(release, server.data()));
+        restart_as(&mut server, next);
+        assert!(contents(&server) == expected, "round {round}");
+    }
+    assert!(!server.log().contains("index image"), "{}", server.log());
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! A bit flip in an unread record of a running server: the scrubber must find it and report its location.
+//! Damage to a running server's files. The scrubber must find it and report its location, and a bad index is rebuilt.
 
-use super::{OPTIONS, State, files, load, read_all};
+use super::{OPTIONS, State, files, load, newest_checkpoint, read_all};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skink_tests::cluster::wait_until;
+use skink_tests::server::verify;
 use skink_tests::{Server, Watchdog, seed};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -89,4 +90,32 @@ fn corruption_during_compaction_is_not_fatal() {
     assert!(wire.say("GET damaged").starts_with("-DAMAGED "));
     assert_eq!(wire.say("SET other value"), "+OK\\r\\n");
     assert!(server.is_alive());
+}
+
+#[test]
+fn damaged_mapped_index_is_rebuilt_without_a_wrong_answer() {
+    let test = "damaged_mapped_index_is_rebuilt_without_a_wrong_answer";
+    let _watchdog = Watchdog::minutes(5, test);
+    let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
+    let mut server = Server::start(OPTIONS);
+    let mut wire = server.wire();
+    load(&mut wire, &mut state, &mut random, 0..16_000, 500);
+    assert_eq!(wire.say("SAVE"), "+OK\\r\\n");
+    let images = files(&newest_checkpoint(server.data()), ".idx");
+    let open = |image| std::fs::OpenOptions::new().write(true).open(image).unwrap();
+    // Unchanged pages of a mapping show what is written to the file.
+    let first_tag = std::fs::read(&images[0]).unwrap()[4096];
+    open(&images[0]).write_all_at(&[first_tag ^ 1], 4096).unwrap();
+    open(&images[1]).write_all_at(&[0; 4096], 4096).unwrap();
+    let script = "for n = 0, 15999 do local key = string.format('key:%05d', n) \
+                  if redis.call('EXISTS', key) == 0 then redis.call('SET', key, 'default') end end";
+    assert_eq!(wire.call(&[b"EVAL", script.as_bytes(), b"0"]), b"$-1\r\n");
+    assert_eq!(read_all(&server, &state).unwrap(), [""; 0]);
+    wait_until("the repair", || verify(server.data()).is_clean, || server.log());
+    let log = server.log();
+    assert_eq!(log.matches("rebuilding the index").count(), 2, "{log}");
+    server.kill9();
+    server.restart();
+    assert_eq!(read_all(&server, &state).unwrap(), [""; 0]);
+    assert_eq!(server.log().matches("rebuilding the index").count(), 2, "{}", server.log());
 }

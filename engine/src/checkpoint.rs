@@ -1,13 +1,14 @@
 //! Cuts and checkpoints. A cut is a consistent point of the whole state; a checkpoint makes it durable.
 //!
 //! [`Checkpoints`] writes checkpoints (`write`), installs a donor's (`install`) and, in this file, decides which ones
-//! to keep. `retention` tracks their folders.
+//! to keep. `retention` tracks their folders, and `repair` replaces their corrupt segments.
 
 mod holds;
 mod images;
 mod install;
 mod pinned;
 mod quick_check;
+mod repair;
 mod retention;
 pub(crate) mod transfer;
 mod write;
@@ -17,6 +18,7 @@ pub(crate) use holds::held_instances;
 pub use images::Images;
 pub(crate) use pinned::block_hash;
 pub use pinned::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED, PinnedCheckpoint};
+pub(crate) use repair::missing_as_corrupt;
 pub(crate) use retention::Retention;
 pub(crate) use write::BackgroundWork;
 pub use write::{CheckpointInfo, Cut};
@@ -36,7 +38,7 @@ use holds::Release;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The checkpoints of one data directory.
@@ -52,6 +54,8 @@ pub struct Checkpoints {
     retention: Mutex<Retention>,
     /// The last checkpoint's instance, readable without the retention lock.
     last_checkpoint: AtomicU64,
+    /// See [`Checkpoints::is_damaged`].
+    is_damaged: AtomicBool,
 }
 
 impl Checkpoints {
@@ -66,7 +70,8 @@ impl Checkpoints {
         let images = Images::new(Arc::clone(&data), Arc::clone(&store), Arc::clone(&space));
         let last_checkpoint = AtomicU64::new(retention.newest().map_or(0, |newest| newest.instance.get()));
         let (writing, retention) = (Mutex::default(), Mutex::new(retention));
-        Checkpoints { data, store, space, debt, writeback, images, writing, retention, last_checkpoint }
+        let is_damaged = AtomicBool::new(false);
+        Checkpoints { data, store, space, debt, writeback, images, writing, retention, last_checkpoint, is_damaged }
     }
 
     /// Returns the index images of the segments.
@@ -209,15 +214,16 @@ impl Checkpoints {
     /// garbage files, and old WAL files. This can take seconds, so `between` is called after each segment file, without
     /// the retention lock.
     fn remove_old(&self, replaced: u64, between: &mut dyn FnMut() -> Result<(), Fault>) -> Result<(), Fault> {
-        let disk = self.data.disk();
+        let (disk, was_damaged) = (self.data.disk(), self.is_damaged.swap(false, Ordering::AcqRel));
         // On a full disk, retiring a checkpoint may need the space of those that were retired earlier.
         while self.remove_one()? {
             between()?;
         }
+        self.retention.lock().retire_unshared()?;
         // The older checkpoint is only a fallback, and is not worth much space.
         let affordable = (self.store.live_bytes() / 4).max(Tolerance::IDLE.replaced);
-        let keep = if self.space.is_short() || self.bytes_of_older_checkpoint() > affordable { 1 } else { 2 };
-        self.retention.lock().retire_all_but(keep)?;
+        let is_worth_keeping = !self.space.is_short() && self.bytes_of_older_checkpoint() <= affordable;
+        self.retention.lock().retire_all_but(if is_worth_keeping && !was_damaged { 2 } else { 1 })?;
         while self.remove_one()? {
             between()?;
         }

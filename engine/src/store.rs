@@ -386,6 +386,17 @@ impl Store {
         replaced
     }
 
+    /// Resets a segment to an empty new generation, and queues its files as garbage. No cut may be pinned.
+    pub(crate) fn discard_segment(&self, id: SegmentId) -> Result<(), Fault> {
+        let generation = self.generations().allocate()?;
+        let mut held = self.segments[id.index()].hold();
+        let old = held.cut();
+        let (file, image) = (self.place.segment_path(id, old.generation), self.place.image_path(id, old.generation));
+        self.layout.add_garbage(file, old.length, image);
+        held.wait_at(SegmentCut { generation, ..SegmentCut::default() }, false);
+        Ok(())
+    }
+
     /// Installs all segments, because pinned cuts can only read installed generations. If one fails, the pinned cut
     /// loses that segment, but the checkpoint is still installed: it may be what repairs the segment.
     fn install_for_pins(&self) {

@@ -57,16 +57,17 @@ use crate::core::ordering::start::StartPoint;
 use crate::core::ordering::{Ordering, rollback_detection};
 use crate::core::peers::Session;
 use crate::core::peers::message::handoff::{CutOffer, Handoff};
-use crate::core::peers::message::{PeerMessage, Transfer};
+use crate::core::peers::message::{PeerMessage, SegmentCopy, Transfer};
 use crate::core::peers::statuses::Reach;
 use crate::core::peers::users::UsersFingerprint;
 use crate::core::reads::WaitingReads;
 use crate::node::donor::chunk_reader::ChunkReader;
 use crate::node::donor::payload_reader::PayloadReader;
 use crate::node::donor::throttle::RecoveryThrottle;
-use crate::node::donor::{Donor, Source};
+use crate::node::donor::{Donor, Source, segment_copy};
 use crate::node::flow_control::FlowControl;
 use crate::node::health::Health;
+use crate::node::health::corruption::{self, Corruption};
 use crate::node::health::takeover::Takeover;
 use crate::node::membership::{Discovery, Members};
 use crate::node::scripts::Scripts;
@@ -81,8 +82,9 @@ use skink_engine::command::{Action, ClusterVersion, Command, EventClass, Keyspac
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyBuf;
+use skink_engine::key::{KeyBuf, SegmentId};
 use skink_engine::position::Instance;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,11 +114,11 @@ impl Node {
     /// Fails on disk faults, or if the WAL is corrupt or does not cover everything after the checkpoint (R2).
     pub fn start(
         engine: Arc<Engine>,
-        opened: Opened,
+        mut opened: Opened,
         membership: &Membership,
         options: NodeOptions,
     ) -> Result<Node, Fault> {
-        let mut recovery = Recovery::new(install_all_segments(&engine, options.recovery)?);
+        let (is_complete, missing) = (opened.check_complete(), std::mem::take(&mut opened.missing));
         let cx = Context::new(membership.own, membership.incarnation, options, engine);
         let (catalog, manifest) = (cx.catalog()?, &opened.manifest);
         rollback_detection::check(&catalog, cx.id)?;
@@ -138,13 +140,23 @@ impl Node {
         if is_placeholder {
             core.execution.await_state();
         }
-        if fast_forward.is_some() {
-            recovery.resume_handoff(&mut core.cx, &mut core.execution, &mut checkpoints, checkpoint);
+        let mut health = Health::default();
+        if !corruption::can_repair(&core) {
+            is_complete?;
+        }
+        let (discarded, installation) = prepare_segments(&core, &mut health.corruption, missing)?;
+        let (mut recovery, is_damaged) = (Recovery::new(installation), !discarded.is_empty());
+        if fast_forward.is_some() || is_damaged {
+            recovery.resume_handoff(&mut core.cx, &mut core.execution, &mut checkpoints, checkpoint, discarded);
         }
         // A restored state can be sent to peers only after a new cut has added the consensus state. If the membership
         // has changed since, this cut would wrongly mark the earlier log as finished; the stop sign triggers one
         // instead.
-        if is_restored && !core.paxos().is_standalone() && core.executed() >= core.configuration().start() {
+        if is_restored
+            && !is_damaged
+            && !core.paxos().is_standalone()
+            && core.executed() >= core.configuration().start()
+        {
             checkpoints.cut_locally(&mut core);
         }
         Ok(Node {
@@ -152,7 +164,7 @@ impl Node {
             reads: WaitingReads::default(),
             checkpoints,
             recovery,
-            health: Health::default(),
+            health,
             takeover: Takeover::default(),
             members: Members::default(),
             flow: FlowControl::default(),
@@ -212,7 +224,7 @@ impl Node {
         requests::expire(core, reads, recovery);
         health.tick(core, recovery, checkpoints);
         core.retry_increment_incarnation()?;
-        health.stop_if_corrupt(core)?;
+        health.corruption.tick(core, recovery)?;
         core.ordering.paxos.set_candidacy(health.candidacy(core, recovery));
         core.ordering.tick(core.cx.now, |ordering| checkpoints.lacks_frame_for_cuts(ordering))?;
         if core.ordering.is_repeat_due(core.cx.request_clock.now()) {
@@ -234,6 +246,7 @@ impl Node {
         }
         donor.handoff.tick(core);
         recovery.tick_handoff(core);
+        recovery.tick_segment_copy(core)?;
         self.members.tick(core, recovery, checkpoints);
         for (peer, session) in core.ordering.divergence.due_for_retry(core.cx.now) {
             core.cx.emit(Output::RestartSession { peer, session, reason: "retrying the log comparison" });
@@ -379,7 +392,7 @@ impl Node {
     }
 
     /// Sends this replica's active alarms to the peers that do not have them yet.
-    pub(crate) fn report_alarms(&mut self, alarms: AlarmSet) {
+    pub fn report_alarms(&mut self, alarms: AlarmSet) {
         self.core.cx.report_alarms(alarms);
     }
 
@@ -516,6 +529,12 @@ impl Node {
                 donor.handoff.request_arrived(&mut source, peer, message)?;
             }
             PeerMessage::Handoff(message) => recovery.handoff_arrived(core, checkpoints, peer, message)?,
+            PeerMessage::SegmentCopy(SegmentCopy::Ask { instance, segment, offset }) => {
+                segment_copy::answer(&mut core.cx, peer, instance, segment, offset)
+            }
+            PeerMessage::SegmentCopy(SegmentCopy::Answer { instance, segment, part }) => {
+                recovery.segment_part_arrived(&mut core.cx, (peer, instance, SegmentId(segment)), part)?
+            }
             PeerMessage::Change(change) => {
                 let has_own_state = membership::has_saved_state(core, recovery, checkpoints);
                 members.on_forwarded(&mut core.cx, &mut core.ordering, has_own_state, peer, &change);
@@ -544,7 +563,8 @@ impl Node {
             | PeerMessage::Overdue(_) => false,
             // Only a cut that leads to a fast-forward makes the scan unnecessary.
             PeerMessage::Handoff(Handoff::Pinned(CutOffer { instance, fast_forward: Some(record), .. })) => {
-                record.instance != *instance || *instance <= self.core.executed() || !self.recovery.phase().awaits(peer)
+                let is_usable = record.instance == *instance && *instance > self.core.executed();
+                !is_usable || !self.recovery.phase().awaits(peer) || self.recovery.is_refilling(&self.core.cx)
             }
             _ => true,
         }
@@ -734,12 +754,27 @@ impl Node {
     /// Returns disk faults.
     pub fn incoming_checked(&mut self, checked: Result<Box<CheckedIncoming>, Fault>) -> Result<(), Fault> {
         self.core.cx.wake();
-        self.recovery.download.checked(checked)
+        self.recovery.incoming_checked(&self.core.cx, checked)
     }
 
-    /// Records that a corrupt record was found in the local state.
+    /// Handles corruption that a read or background work has found. A member of a cluster repairs a segment as soon as
+    /// a peer can help; see [`Node::wants_restart`].
     pub fn on_corruption(&mut self, fault: Fault) {
-        self.health.on_corruption(fault, self.core.cx.now);
+        self.health.corruption.on_found(&self.core, fault);
+    }
+
+    /// Handles a fault that has stopped this node or its background work. Returns [`Fault::StartAgain`] instead if the
+    /// next start will repair the segment that it names.
+    pub fn on_fatal(&mut self, fault: Fault) -> Fault {
+        self.health.corruption.on_fatal(&self.core, fault)
+    }
+
+    /// Records that the scrubber has verified all segments in a row.
+    ///
+    /// # Errors
+    /// Returns disk faults.
+    pub fn on_verified(&mut self) -> Result<(), Fault> {
+        self.health.corruption.on_verified(&self.core.cx)
     }
 
     /// Clears the fallback reason once recovery is complete.
@@ -829,7 +864,7 @@ impl Node {
 
     /// Takes a final cut, so that the next start has little to replay. Returns `None` if none is needed or possible.
     pub fn last_cut(&mut self) -> Option<Cut> {
-        self.checkpoints.last_cut(&mut self.core)
+        self.health.corruption.allows_last_cut().then(|| self.checkpoints.last_cut(&mut self.core)).flatten()
     }
 
     /// Fails all waiting requests after the last cycle, so that clients need not wait for the final checkpoint.
@@ -839,5 +874,27 @@ impl Node {
         self.scripts.shut_down(&mut self.core.cx, &self.core.ordering, cause);
         self.checkpoints.refuse(cause);
         self.members.answer(&mut self.core.cx, Err(WriteError::Uncertain(cause.into())));
+    }
+}
+
+/// Discards the damaged segments at startup, and installs all segments in the modes that do so. Returns the discarded
+/// ones, and the time that the installation took.
+fn prepare_segments(
+    core: &Core,
+    corruption: &mut Corruption,
+    missing: Vec<Fault>,
+) -> Result<(BTreeSet<SegmentId>, Option<Duration>), Fault> {
+    let cx = &core.cx;
+    let mut discarded = corruption.start(cx, missing)?;
+    loop {
+        let fault = match install_all_segments(&cx.engine, cx.options.recovery) {
+            Ok(installation) => return Ok((discarded, installation)),
+            Err(fault) => fault,
+        };
+        let segment = cx.engine.checkpoints().damaged_segment(&fault).filter(|_| corruption::can_repair(core));
+        if segment.is_none_or(|segment| discarded.contains(&segment)) {
+            return Err(fault);
+        }
+        corruption.discard(cx, &[fault], &mut discarded)?;
     }
 }

@@ -10,6 +10,8 @@
 //! The modes share one code path, so they can be compared fairly; each module holds only what its mode adds. The states
 //! and transitions are in `phase`. If the peers' logs no longer reach back far enough, a full
 //! checkpoint is transferred (`checkpoint_transfer`).
+//!
+//! A damaged segment is repaired in every mode by a hand-off, in which it starts empty, or else by `segment_copy`.
 
 mod checkpoint_transfer;
 mod classic;
@@ -19,6 +21,7 @@ pub(crate) mod learner;
 mod on_demand;
 pub(crate) mod phase;
 mod report;
+mod segment_copy;
 pub(crate) mod speedy;
 
 pub use crate::core::options::RecoveryMode;
@@ -28,13 +31,14 @@ pub use report::{Fallback, HandoffReport, OutOfOrderCounts, RecoveryReport, Reco
 
 use crate::batch::progress::Progress;
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
+use crate::constants::timeouts::SEGMENT_COPY_TICKS;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
 use crate::core::context::output::ReadSet;
 use crate::core::execution::Execution;
 use crate::core::ordering::Ordering;
 use crate::core::ordering::proposals::ProposalGate;
-use crate::core::peers::message::Transfer;
+use crate::core::peers::message::{SegmentPart, Transfer};
 use crate::core::reads::{Overtaking, Ready, WaitingReads};
 use crate::core::{Core, SMALL_BACKLOG};
 use crate::paxos::{Delivered, DeliveredContent, Leadership, ReplicaId, Request};
@@ -44,7 +48,10 @@ use handoff::donor_selection::{DonorSearch, HeldBatches};
 use handoff::fast_forward::PendingFastForward;
 use on_demand::SegmentWait;
 use phase::Phase;
+use segment_copy::SegmentCopier;
+use skink_engine::engine::CheckedIncoming;
 use skink_engine::error::Fault;
+use skink_engine::key::SegmentId;
 use skink_engine::position::Instance;
 use skink_engine::wal::BodyReader;
 use speedy::out_of_order::OutOfOrder;
@@ -60,6 +67,8 @@ pub(crate) struct Recovery {
     pub(crate) speedy: Speedy,
     segments: SegmentWait,
     pub(crate) download: Download,
+    /// Present if startup has discarded damaged segments.
+    copier: Option<SegmentCopier>,
     search: DonorSearch,
     held_batches: HeldBatches,
     pending_fast_forward: Option<PendingFastForward>,
@@ -79,6 +88,7 @@ impl Recovery {
             speedy: Speedy::default(),
             segments: SegmentWait::default(),
             download: Download::default(),
+            copier: None,
             search: DonorSearch::default(),
             held_batches: HeldBatches::default(),
             pending_fast_forward: None,
@@ -207,13 +217,18 @@ impl Recovery {
             Leadership::Follows(_) => Role::Follower,
             Leadership::Unknown => Role::Searching,
         };
+        let durable = match checkpoints.has_saved_all(&core.cx) {
+            true => paxos.durable(),
+            false if core.cx.engine.checkpoints().is_damaged() => Instance::ZERO,
+            false => checkpoint,
+        };
         ReplicaStatus {
             replica: core.cx.id,
             role,
             condition: self.condition(core),
             decided: paxos.decided(),
             executed: self.settled(core),
-            durable: if checkpoints.has_saved_all(&core.cx) { paxos.durable() } else { checkpoint },
+            durable,
             checkpoint,
             debt: core.cx.engine.debt().gauges().debt(),
         }
@@ -311,6 +326,53 @@ impl Recovery {
             core.ordering.fetch_payload(&mut core.cx, peer, id, instance, postpones_old);
         }
         Ok(())
+    }
+
+    // ---- repair of damaged segments ----
+
+    /// Returns whether discarded segments have yet to arrive from a peer.
+    pub(crate) fn is_refilling(&self, cx: &Context) -> bool {
+        self.phase.is_handoff() && cx.engine.checkpoints().is_damaged()
+    }
+
+    /// Returns whether discarded segments have no donor, and the first search for one is over.
+    pub(crate) fn awaits_repair_donor(&self, cx: &Context) -> bool {
+        matches!(&self.phase, Phase::Handoff(handoff) if handoff.donor().is_none()) && self.is_refilling(cx)
+    }
+
+    /// Looks for the discarded segments in the peers' checkpoints while there is no donor.
+    pub(crate) fn tick_segment_copy(&mut self, core: &mut Core) -> Result<(), Fault> {
+        let without_donor = self.phase.handoff().map_or(0, |handoff| handoff.ticks_without_donor(core.cx.now));
+        let is_due = self.is_refilling(&core.cx) && without_donor >= SEGMENT_COPY_TICKS && !self.download.is_busy();
+        match &mut self.copier {
+            Some(copier) if is_due => copier.tick(core)?,
+            Some(copier) => copier.pause(),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Handles a peer's answer to a request for a part of a segment, which `file` names.
+    pub(crate) fn segment_part_arrived(
+        &mut self,
+        cx: &mut Context,
+        file: (ReplicaId, Instance, SegmentId),
+        part: Option<SegmentPart>,
+    ) -> Result<(), Fault> {
+        self.copier.as_mut().map_or(Ok(()), |copier| copier.answer_arrived(cx, file, part))
+    }
+
+    /// Handles the result of verifying a received checkpoint or segment.
+    pub(crate) fn incoming_checked(
+        &mut self,
+        cx: &Context,
+        checked: Result<Box<CheckedIncoming>, Fault>,
+    ) -> Result<(), Fault> {
+        let is_needed = self.awaits_repair_donor(cx);
+        match self.copier.as_mut().filter(|copier| copier.is_verifying()) {
+            Some(copier) => copier.checked(cx, is_needed.then_some(checked)),
+            None => self.download.checked(checked),
+        }
     }
 
     // ---- checkpoint transfer ----

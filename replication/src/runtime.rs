@@ -214,7 +214,7 @@ impl Shared {
         Ok(queue.jobs.len() == 1)
     }
 
-    /// Raises the corruption alarm and tells the node, which stops once the other replicas can do without it.
+    /// Raises the corruption alarm and tells the node, which repairs the segment if it has peers.
     pub(crate) fn report_corruption(&self, activity: &'static str, fault: Fault) {
         if self.corruption.report(activity, &fault, &self.alarms) {
             let _ = self.push(Job::Damaged(fault));
@@ -597,8 +597,7 @@ impl Replica {
         let _ = self.shared.push(Job::Note(peer, bytes));
     }
 
-    /// Reports corruption found by a read. The replica stops once the cluster can do without it, so that it serves no
-    /// more corrupt data.
+    /// Reports corruption found by a read. A member of a cluster then repairs the segment.
     pub fn on_corruption(&self, fault: &Fault) {
         if let Fault::Corrupt { path, offset, what } = fault {
             self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what.as_str()));
@@ -610,6 +609,13 @@ impl Replica {
         if let Err(Job::Checkpoint(reply)) = self.shared.push(Job::Checkpoint(reply)) {
             reply(Err(SHUTTING_DOWN.into()));
         }
+    }
+
+    /// Returns whether a read may use the local state as it is, if a stale answer will do. During a repair, segments are
+    /// missing from it.
+    #[inline]
+    pub fn has_all_segments(&self) -> bool {
+        !self.shared.engine.checkpoints().is_damaged()
     }
 
     /// Returns whether the replica is part of a cluster rather than standalone.
@@ -746,7 +752,8 @@ impl Replica {
         self.shared.leadership_transfer.request();
     }
 
-    /// Blocks until [`Replica::request_shutdown`] has been called or the replica has stopped.
+    /// Blocks until [`Replica::request_shutdown`] has been called, the replica has stopped, or it needs a restart to
+    /// repair a segment. [`Replica::wait`] then returns [`Fault::StartAgain`].
     pub fn wait_for_shutdown_request(&self) {
         self.shared.leadership_transfer.wait_for_request();
     }

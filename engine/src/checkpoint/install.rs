@@ -60,7 +60,7 @@ impl Checkpoints {
         let no_new_image = self.images.suspend();
         let replaced = self.store.reset_to(&manifest, &folder);
         drop(no_new_image);
-        retention.push(folder, &manifest);
+        retention.insert(folder, &manifest);
         self.last_checkpoint.store(manifest.instance.get(), Ordering::Release);
         drop(retention);
         match self.apply_retention(replaced, &mut || Ok(())) {

@@ -3,7 +3,8 @@
 //! The donor sends the manifest and each segment file up to its length in the cut. Index images are not sent; the
 //! receiver builds its own.
 
-use super::retention::{CheckpointFolder, Retention};
+use super::missing_as_corrupt;
+use super::retention::{CheckpointFolder, RetainedCheckpoint, Retention};
 use crate::directory::manifest::Manifest;
 use crate::env::Environment;
 use crate::error::Fault;
@@ -40,8 +41,13 @@ impl PinnedCheckpoint {
     /// Pins the newest checkpoint. The retention lock keeps it from being replaced or retired meanwhile.
     pub(super) fn of_newest(environment: &Environment, retention: &Retention) -> Result<PinnedCheckpoint, Fault> {
         let Some(newest) = retention.newest() else { return Err(Fault::Refused("there is no checkpoint yet".into())) };
-        let manifest = Manifest::read(environment.disk.as_ref(), &newest.folder.path())?;
-        Ok(PinnedCheckpoint { environment: environment.clone(), folder: Arc::clone(&newest.folder), manifest })
+        PinnedCheckpoint::of(environment, newest)
+    }
+
+    /// Pins a retained checkpoint.
+    pub(super) fn of(environment: &Environment, checkpoint: &RetainedCheckpoint) -> Result<PinnedCheckpoint, Fault> {
+        let manifest = Manifest::read(environment.disk.as_ref(), &checkpoint.folder.path())?;
+        Ok(PinnedCheckpoint { environment: environment.clone(), folder: Arc::clone(&checkpoint.folder), manifest })
     }
 
     /// Opens a base, which a pin on its archive keeps.
@@ -87,7 +93,7 @@ impl PinnedCheckpoint {
             )));
         };
         let len = (cut.length - offset).min(BLOCK_LEN).min(len as u64) as usize;
-        let (path, file) = self.open(&Place::segment_name(segment, cut.generation))?;
+        let (path, file) = self.open(&Place::segment_name(segment, cut.generation)).map_err(missing_as_corrupt)?;
         let mut bytes = vec![0; len];
         match file.read_exact_at(&mut bytes, offset) {
             Ok(()) => Ok(bytes),

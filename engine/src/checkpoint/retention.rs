@@ -14,6 +14,7 @@ use crate::directory::manifest::Manifest;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
 use crate::files;
+use crate::key::Generation;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use parking_lot::{Mutex, MutexGuard};
@@ -95,6 +96,8 @@ pub(crate) struct Retention {
     data: Arc<OpenDirectory>,
     /// The retained checkpoints, oldest first.
     checkpoints: Vec<RetainedCheckpoint>,
+    /// The newest checkpoint of this process that the other replicas have taken too.
+    shared: Option<Instance>,
     holds: Holds,
     /// Checkpoints that were unreadable at startup. They stay until startup is certain to succeed without them.
     unreadable: Vec<PathBuf>,
@@ -159,6 +162,7 @@ impl Retention {
         let retention = Retention {
             data: Arc::clone(data),
             checkpoints: kept,
+            shared: None,
             holds,
             unreadable,
             retired_count: retired.iter().filter_map(|folder| retired_number(folder)).max().unwrap_or(0),
@@ -175,6 +179,16 @@ impl Retention {
 
     pub(super) fn newest(&self) -> Option<&RetainedCheckpoint> {
         self.checkpoints.last()
+    }
+
+    pub(super) fn at(&self, instance: Instance) -> Option<&RetainedCheckpoint> {
+        self.checkpoints.iter().find(|checkpoint| checkpoint.instance == instance)
+    }
+
+    /// Returns the highest generation of any segment in a retained checkpoint.
+    pub(crate) fn highest_generation(&self) -> Generation {
+        let cuts = self.checkpoints.iter().flat_map(|checkpoint| checkpoint.segments.iter());
+        cuts.map(|cut| cut.generation).max().unwrap_or_default()
     }
 
     pub(crate) fn newest_folder(&self) -> Option<PathBuf> {
@@ -195,9 +209,15 @@ impl Retention {
         &self.holds
     }
 
-    /// Retains a committed checkpoint as the newest one.
-    pub(super) fn push(&mut self, folder: PathBuf, manifest: &Manifest) {
-        self.checkpoints.push(RetainedCheckpoint::new(folder, manifest));
+    /// Retains a committed checkpoint.
+    pub(super) fn insert(&mut self, folder: PathBuf, manifest: &Manifest) {
+        let at = self.checkpoints.partition_point(|checkpoint| checkpoint.instance < manifest.instance);
+        self.checkpoints.insert(at, RetainedCheckpoint::new(folder, manifest));
+    }
+
+    /// Records that the other replicas have a checkpoint at `instance` too.
+    pub(super) fn note_shared(&mut self, instance: Instance) {
+        self.shared = Some(instance);
     }
 
     /// Commits a new checkpoint by durably renaming its folder. An existing checkpoint at the same instance is
@@ -240,16 +260,40 @@ impl Retention {
         }
     }
 
-    /// Retires the oldest checkpoints until `keep` are left. A held one keeps its folder.
+    /// Retires the oldest checkpoints until `keep` are left.
     pub(super) fn retire_all_but(&mut self, keep: usize) -> Result<(), Fault> {
         while self.checkpoints.len() > keep {
-            let oldest = &self.checkpoints[0];
-            if !self.holds.detach(oldest.instance, &oldest.folder) {
-                // Keep it in the list until the rename succeeds: on some file systems a rename fails on a full disk.
-                self.retire(Arc::clone(&oldest.folder))?;
-            }
-            self.checkpoints.remove(0);
+            self.retire_unless_held(0)?;
         }
+        Ok(())
+    }
+
+    /// Retires the checkpoints between the shared one and the newest. The shared one is the better fallback, because
+    /// the other replicas can replace its segments.
+    pub(super) fn retire_unshared(&mut self) -> Result<(), Fault> {
+        while self.checkpoints.len() > 2 && Some(self.checkpoints[0].instance) == self.shared {
+            self.retire_unless_held(1)?;
+        }
+        Ok(())
+    }
+
+    /// Retires the checkpoints after `instance`, even if they are held: startup must not find them.
+    pub(super) fn retire_after(&mut self, instance: Instance) -> Result<(), Fault> {
+        while let Some(newest) = self.newest().filter(|newest| newest.instance > instance) {
+            self.retire(Arc::clone(&newest.folder))?;
+            self.checkpoints.pop();
+        }
+        Ok(())
+    }
+
+    /// Stops retaining the checkpoint at an index of the list. A held one keeps its folder.
+    fn retire_unless_held(&mut self, index: usize) -> Result<(), Fault> {
+        let checkpoint = &self.checkpoints[index];
+        if !self.holds.detach(checkpoint.instance, &checkpoint.folder) {
+            // Keep it in the list until the rename succeeds: on some file systems a rename fails on a full disk.
+            self.retire(Arc::clone(&checkpoint.folder))?;
+        }
+        self.checkpoints.remove(index);
         Ok(())
     }
 

@@ -19,8 +19,8 @@ use crate::files::page::PAGE_LEN;
 use crate::key::{Generation, SegmentId};
 use crate::pacing::disk_space::DiskSpace;
 use crate::pacing::writeback::DiskCache;
-use crate::position::LogPosition;
-use crate::segment::{Place, Totals, check_segment_file};
+use crate::position::{Instance, LogPosition};
+use crate::segment::{Place, SegmentCut, Totals, check_segment_file};
 use crate::store::Store;
 use std::io;
 use std::ops::Range;
@@ -108,6 +108,43 @@ impl CheckpointReceiver {
     /// lack of space, or on an IO error.
     pub fn begin_incoming(&self, manifest: Manifest) -> Result<Incoming, Fault> {
         self.check_incoming(&manifest)?;
+        self.checkpoints.check_is_newer(manifest.instance)?;
+        self.begin(manifest)
+    }
+
+    /// Starts receiving one segment of a peer's checkpoint, to [replace](CheckpointReceiver::replace_segment) that of
+    /// the local checkpoint at the same `instance`. The peer's file has `generation`, and `length` bytes. Its records
+    /// must add up to the totals in the local manifest (S3).
+    ///
+    /// # Errors
+    /// Those of [`CheckpointReceiver::begin_incoming`]. [`Fault::Superseded`] means that there is no such checkpoint.
+    pub fn begin_segment(
+        &self,
+        instance: Instance,
+        id: SegmentId,
+        generation: Generation,
+        length: u64,
+    ) -> Result<Incoming, Fault> {
+        let mut manifest = self.checkpoints.manifest_at(instance)?;
+        for (index, cut) in manifest.segments.iter_mut().enumerate() {
+            *cut = if index == id.index() { SegmentCut { generation, length, ..*cut } } else { SegmentCut::default() };
+        }
+        self.check_incoming(&manifest)?;
+        self.begin(manifest)
+    }
+
+    /// Durably puts a segment that [`CheckpointReceiver::begin_segment`] has received into its checkpoint. That takes
+    /// effect at the next start.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Superseded`] if the checkpoint is gone. On a full disk or an IO error, it is either unchanged or
+    /// has the new file.
+    pub fn replace_segment(&self, id: SegmentId, incoming: &CheckedIncoming) -> Result<(), Fault> {
+        let CheckedIncoming { folder, manifest } = incoming;
+        self.checkpoints.replace_segment(manifest.instance, id, manifest.segments[id.index()], &folder.path)
+    }
+
+    fn begin(&self, manifest: Manifest) -> Result<Incoming, Fault> {
         if self.is_receiving.swap(true, Ordering::AcqRel) {
             return Err(Fault::Refused("another checkpoint is being received".into()));
         }
@@ -147,7 +184,6 @@ impl CheckpointReceiver {
         if manifest.settings.is_none() {
             return refuse(format!("it {NEEDS_VERSION_6}"));
         }
-        self.checkpoints.check_is_newer(manifest.instance)?;
         if manifest.segments.len() != self.store.segments().len() || manifest.ordering.len() > MAX_ORDERING_LEN {
             return refuse("its manifest is invalid".into());
         }

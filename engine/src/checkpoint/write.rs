@@ -44,6 +44,8 @@ pub struct Cut {
     pub ordering: Vec<u8>,
     /// The generation, length and totals of each segment.
     pub segments: Vec<SegmentCut>,
+    /// Whether the other replicas cut at this instance too. Its checkpoint then outlasts later ones that are local.
+    pub is_shared: bool,
     /// The number of files ever queued as garbage when the cut was taken.
     replaced: u64,
 }
@@ -127,7 +129,8 @@ impl Checkpoints {
     ) -> Cut {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
         let (segments, replaced) = self.store.generations().cut(instance);
-        Cut { instance, time_ms, settings: self.store.settings(), log_position, proxies, ordering, segments, replaced }
+        let settings = self.store.settings();
+        Cut { instance, time_ms, settings, log_position, proxies, ordering, segments, is_shared: false, replaced }
     }
 
     /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.
@@ -181,7 +184,10 @@ impl Checkpoints {
         let folder = Manifest::folder(&self.data.directory.checkpoints(), cut.instance);
         self.write_folder(&mut retention, &folder, &manifest, previous.as_deref())?;
         *self.store.place().checkpoint.lock() = Some(folder.clone());
-        retention.push(folder, &manifest);
+        retention.insert(folder, &manifest);
+        if cut.is_shared {
+            retention.note_shared(cut.instance);
+        }
         self.store.layout().complete_cuts(cut.instance);
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
         drop(retention);

@@ -31,6 +31,22 @@ pub struct Opened {
     pub log: LogScan,
     /// A writer positioned at the end of the WAL.
     pub writer: LogWriter,
+    /// A fault for each segment file that is missing. The caller must discard those segments, or give up.
+    pub missing: Vec<Fault>,
+}
+
+impl Opened {
+    /// Checks that no segment file is missing, for a caller that has no peer to fetch it from.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Refused`] with the first such file.
+    pub fn check_complete(&self) -> Result<(), Fault> {
+        let Some(fault) = self.missing.first() else { return Ok(()) };
+        Err(Fault::Refused(format!(
+            "{fault}: the data directory was partly deleted; restore it from a backup, or save the rest with `skink \
+             restore --accept-data-loss`"
+        )))
+    }
 }
 
 impl Engine {
@@ -43,6 +59,7 @@ impl Engine {
     /// Fails if the directory is unusable or corrupt, or on an IO error.
     pub fn open(environment: Environment, root: &Path, options: EngineOptions) -> Result<(Engine, Opened), Fault> {
         let (engine, opened) = Engine::open_at_tail(environment, root, options, None)?;
+        opened.check_complete()?;
         engine.checkpoints().retire_unreadable()?;
         Ok((engine, opened))
     }
@@ -51,7 +68,8 @@ impl Engine {
     /// can be located. A caller that needs the rest [extends](LogScan::extend_back) the scan back to the manifest's
     /// position.
     ///
-    /// The caller must call [`Checkpoints::retire_unreadable`] before writing anything.
+    /// The caller must call [`Checkpoints::retire_unreadable`] before writing anything, and must handle
+    /// [`Opened::missing`].
     ///
     /// # Errors
     /// Those of [`Engine::open`].
@@ -88,7 +106,7 @@ impl Engine {
         let limits = environment.disk.limits();
         limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
         let place = Place { backup_backed: Arc::new(backup_backed), checkpoint: Arc::new(Mutex::new(newest)), ..place };
-        let mut obsolete_files = reconcile_segments(&place, &manifest, &directory.segments_aside())?;
+        let (mut obsolete_files, missing) = reconcile_segments(&place, &manifest, &directory.segments_aside())?;
         let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("inspecting", directory.root()))?;
         let borrowed: u64 = manifest
             .files()
@@ -118,7 +136,7 @@ impl Engine {
             Some(writer) => writer,
             None => LogWriter::resume(Arc::clone(log_files), &log)?,
         };
-        let highest = manifest.segments.iter().map(|cut| cut.generation).fold(obsolete_files.highest(), Ord::max);
+        let highest = retention.highest_generation().max(obsolete_files.highest());
 
         let store = Arc::new(Store::new(data.clone(), place, &manifest, highest.next()));
         let space = Arc::new(DiskSpace::new(data.clone(), store.clone()));
@@ -156,6 +174,6 @@ impl Engine {
         };
         let maintenance = Maintenance::new(components, obsolete_files);
         let engine = Engine { data, store, space, debt, checkpoints, receiver, archive, backups, maintenance };
-        Ok((engine, Opened { manifest, log, writer }))
+        Ok((engine, Opened { manifest, log, writer, missing }))
     }
 }

@@ -280,6 +280,7 @@ impl Engine {
 /// Opens the copy, rewrites it and replaces its only checkpoint with the result. Returns that checkpoint's manifest.
 fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     let (engine, opened) = Engine::load(data.place(), data, None, None, false)?;
+    opened.check_complete()?;
     let engine = Arc::new(engine);
     let (time_ms, proxies) = rewrite(&engine)?;
     engine.checkpoints().images().refresh_images(UNINDEXED_TAIL)?;

@@ -7,7 +7,7 @@
 
 use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, names};
-use crate::env::{Disk, Environment};
+use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
 use crate::key::Generation;
@@ -67,11 +67,16 @@ fn put_aside(environment: &Environment, folder: &Path, names: &[String], aside: 
     Ok(())
 }
 
-/// Reconciles `segments/` with the checkpoint, linking missing files from it, and returns the obsolete files.
+/// Reconciles `segments/` with the checkpoint, linking missing files from it. Returns the obsolete files, and a
+/// fault for each segment file that the checkpoint lacks too.
 ///
 /// Empty segments and those still in an on-demand restore's backup have no file here or in the checkpoint. A file with
 /// such a segment's name is incomplete and is moved aside.
-pub(crate) fn reconcile_segments(place: &Place, manifest: &Manifest, aside: &Path) -> Result<ObsoleteFiles, Fault> {
+pub(crate) fn reconcile_segments(
+    place: &Place,
+    manifest: &Manifest,
+    aside: &Path,
+) -> Result<(ObsoleteFiles, Vec<Fault>), Fault> {
     let disk = place.environment.disk.as_ref();
     let folder = place.folder.as_ref();
     let here = || manifest.files().filter(|(id, _)| !place.backup_backed.has(*id));
@@ -94,24 +99,21 @@ pub(crate) fn reconcile_segments(place: &Place, manifest: &Manifest, aside: &Pat
         }
     }
     put_aside(&place.environment, folder, &in_the_way, aside)?;
-    let Some(checkpoint) = place.checkpoint.lock().clone() else { return Ok(obsolete_files) };
+    let mut lost = Vec::new();
+    let Some(checkpoint) = place.checkpoint.lock().clone() else { return Ok((obsolete_files, lost)) };
     for (id, cut) in here() {
         let name = Place::segment_name(id, cut.generation);
         if missing.contains(&name) {
-            link_segment(disk, &checkpoint.join(&name), &folder.join(&name))?;
+            let from = checkpoint.join(&name);
+            match disk.hard_link(&from, &folder.join(&name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => lost.push(Fault::corrupt(
+                    &folder.join(&name),
+                    0,
+                    format!("the file is missing, and so is {}", from.display()),
+                )),
+                result => result.map_err(Fault::io("linking", &from))?,
+            }
         }
     }
-    Ok(obsolete_files)
-}
-
-/// Links a checkpoint's segment file into `segments/`.
-fn link_segment(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Fault> {
-    disk.hard_link(from, to).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Fault::Refused(format!(
-            "{} is missing, and so is {}: the data directory was partly deleted; restore it from a backup",
-            to.display(),
-            from.display()
-        )),
-        _ => Fault::io("linking", from)(error),
-    })
+    Ok((obsolete_files, lost))
 }

@@ -100,7 +100,7 @@ pub const PEER_FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const STALL_DOUBT_TICKS: u64 = 100;
 /// Ticks for which a corrupt replica stays up, so that its alarm reaches the others.
 pub(crate) const ALARM_DELAY_TICKS: u64 = 15;
-/// Ticks by which corrupt replicas stagger their shutdown, in id order, so that two do not stop together.
+/// Ticks by which corrupt replicas stagger their repairs, in id order, if none of them is healthy.
 pub(crate) const CORRUPTION_STAGGER_TICKS: u64 = 200;
 /// Ticks without progress after which flow control no longer waits for a member: three status reports.
 pub(crate) const PROGRESS_TIMEOUT_TICKS: u64 = 30;
@@ -123,7 +123,7 @@ const _: () = {
     assert!(MAX_FAILOVER_TICKS < ISOLATION_TICKS, "an ordinary election is not reported as an outage");
     assert!(ticks(CONTACT_TIMEOUT) <= STALL_DOUBT_TICKS, "every peer in contact reports after a stall");
     assert!(STATUS_TICKS < ALARM_DELAY_TICKS, "a corrupt replica reports once more");
-    assert!(ALARM_DELAY_TICKS + ticks(CONTACT_TIMEOUT) < CORRUPTION_STAGGER_TICKS, "the next one sees it stop");
+    assert!(ALARM_DELAY_TICKS + ticks(CONTACT_TIMEOUT) < CORRUPTION_STAGGER_TICKS, "the next one sees it restart");
     assert!(PROGRESS_TIMEOUT_TICKS < LAG_TOLERANCE_TICKS, "a member that kept up until it stalled is never waited for");
     assert!(ticks(HANDSHAKE_TIMEOUT) < ticks(NEW_MEMBER_TIMEOUT));
     assert!(ticks(SESSION_IDLE_TIMEOUT) < ticks(UNREACHABLE_TIMEOUT));
@@ -230,6 +230,8 @@ pub(crate) const DONOR_SILENCE_TICKS: u64 = 200;
 pub(crate) const CUT_IDLE_TICKS: u64 = 500;
 /// Ticks without a donor after which a peer that refuses is asked for a full checkpoint instead.
 pub(crate) const DONOR_LOST_TICKS: u64 = 200;
+/// Ticks without a donor after which a damaged segment is looked for in the peers' checkpoints.
+pub(crate) const SEGMENT_COPY_TICKS: u64 = 100;
 /// Ticks without a donor after which a peer that refuses is assumed to need a donor itself.
 pub(crate) const STRANDED_TICKS: u64 = 400;
 /// Ticks without progress after which the state counts as lost. A replica that can replay instead does so sooner.
@@ -239,6 +241,10 @@ const _: () = {
     assert!(CUT_REQUEST_TICKS < DONOR_ANSWER_TICKS, "a donor answers while the receiver still waits");
     assert!(DONOR_SILENCE_TICKS < CUT_IDLE_TICKS, "a donor keeps its cut for as long as the receiver relies on it");
     assert!(DONOR_SILENCE_TICKS < ticks(DEFAULT_REQUEST_TIMEOUT), "a request outlasts a silent donor");
+    assert!(
+        MAX_FAILOVER_TICKS < SEGMENT_COPY_TICKS && SEGMENT_COPY_TICKS < DONOR_LOST_TICKS,
+        "the cheapest repair first"
+    );
     assert!(DONOR_LOST_TICKS < STRANDED_TICKS && STRANDED_TICKS < STATE_LOSS_TICKS, "every fallback is tried first");
 };
 

@@ -284,7 +284,8 @@ impl Checkpoints {
 
     /// Takes the cut that all replicas take at the instance just executed.
     pub(crate) fn cut(&mut self, core: &mut Core, replies: Vec<CheckpointReply>, turn: u32) {
-        let cut = self.cut_here(core);
+        let mut cut = self.cut_here(core);
+        cut.is_shared = !core.paxos().is_standalone();
         self.last_of_all = cut.instance;
         self.digests.broadcast(&mut core.cx, digest_of(&cut));
         core.cx.emit(Output::Checkpoint { cut, replies, turn });
@@ -441,7 +442,9 @@ impl Checkpoints {
     /// Schedules a local cut, so that a restart need not repeat the hand-off.
     pub(crate) fn handoff_finished(&mut self, core: &Core) {
         self.requeue_skipped(&core.execution.progress().ids);
-        self.save_due = Some(core.cx.now + core.cx.options.handoff.cut_after);
+        // The replica is not ready until a repair is durable.
+        let delay = if core.cx.engine.checkpoints().is_damaged() { 0 } else { core.cx.options.handoff.cut_after };
+        self.save_due = Some(core.cx.now + delay);
     }
 
     /// Returns `true` once when the local cut that saves a hand-off is due and possible, unless a checkpoint has
@@ -459,7 +462,7 @@ impl Checkpoints {
 
     /// Returns whether everything received by hand-off is in a checkpoint.
     pub(crate) fn has_saved_all(&self, cx: &Context) -> bool {
-        cx.engine.checkpoints().last_checkpoint() >= self.received
+        cx.engine.checkpoints().last_checkpoint() >= self.received && !cx.engine.checkpoints().is_damaged()
     }
 
     /// Records that a checkpoint from another replica has replaced the state.

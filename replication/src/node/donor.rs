@@ -1,11 +1,13 @@
 //! Serves recovering peers: [old payloads](payloads) for a replay, [changed keys](handoff) for a hand-off, or a full
-//! [checkpoint]. All three share one [throttle] (R4).
+//! [checkpoint]. All three share one [throttle] (R4). A peer can also get a [single segment](segment_copy) of a
+//! checkpoint.
 
 pub(crate) mod checkpoint;
 pub(crate) mod chunk_reader;
 pub(crate) mod handoff;
 pub(crate) mod payload_reader;
 pub(crate) mod payloads;
+pub(crate) mod segment_copy;
 pub(crate) mod throttle;
 
 use crate::core::Core;

@@ -1,6 +1,7 @@
 //! Health and leader eligibility: a replica defers to its peers while it is recovering, its disk is full, its state is
 //! corrupt or it is shutting down.
 
+pub(crate) mod corruption;
 mod disk_speed;
 mod incidents;
 mod readiness;
@@ -8,10 +9,7 @@ mod state_loss;
 pub(crate) mod takeover;
 
 use crate::cluster::status::{Condition, Incidents};
-use crate::constants::timeouts::{
-    ABSTAIN_PERIOD_TICKS, ABSTAIN_TICKS, ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS, DISK_FULL_TICKS,
-    STALL_DOUBT_TICKS,
-};
+use crate::constants::timeouts::{ABSTAIN_PERIOD_TICKS, ABSTAIN_TICKS, DISK_FULL_TICKS, STALL_DOUBT_TICKS};
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
@@ -19,10 +17,10 @@ use crate::core::execution::Execution;
 use crate::core::ordering::wal::Wal;
 use crate::paxos::{Candidacy, Rule};
 use crate::recovery::Recovery;
+use corruption::Corruption;
 use disk_speed::DiskSpeed;
 use incidents::IncidentCounter;
 use readiness::Readiness;
-use skink_engine::error::Fault;
 use state_loss::StateLoss;
 
 /// The health of this replica.
@@ -40,15 +38,12 @@ pub(crate) struct Health {
     doubtful_until: u64,
     /// Ticks spent recovering without another leader.
     leaderless_recovering: u64,
-    /// The corruption found, and the tick since which the cluster can do without this replica.
-    corruption: Option<(Fault, u64)>,
-    /// The earliest tick at which the replica may stop because of that corruption.
-    stays_until: u64,
     /// Whether a graceful shutdown has begun.
     is_stopping: bool,
     readiness: Readiness,
     state_loss: StateLoss,
     incidents: IncidentCounter,
+    pub(crate) corruption: Corruption,
     pub(crate) disk_speed: DiskSpeed,
 }
 
@@ -78,6 +73,7 @@ impl Health {
         self.readiness.next(core, recovery, checkpoints) == Readiness::Ready
             && self.readiness == Readiness::Ready
             && !self.is_stopping
+            && !self.corruption.is_active()
     }
 
     /// Returns whether all members are reachable and none has the state.
@@ -165,37 +161,6 @@ impl Health {
     fn defers_leadership(&self, now: u64) -> bool {
         self.others_had_space.is_some_and(|at| now.saturating_sub(at) < DISK_FULL_TICKS)
             && self.leaderless % ABSTAIN_PERIOD_TICKS < ABSTAIN_TICKS
-    }
-
-    /// Records that a corrupt record was found in the local state.
-    pub(crate) fn on_corruption(&mut self, fault: Fault, now: u64) {
-        if self.corruption.is_none() {
-            (self.corruption, self.stays_until) = (Some((fault, now)), now + ALARM_DELAY_TICKS);
-        }
-    }
-
-    /// Returns the first corruption that was found here.
-    pub(crate) fn corruption(&self) -> Option<&Fault> {
-        self.corruption.as_ref().map(|(fault, _)| fault)
-    }
-
-    /// Stops a replica whose state is corrupt, as soon as the cluster can do without it.
-    pub(crate) fn stop_if_corrupt(&mut self, core: &Core) -> Result<(), Fault> {
-        let (Some((_, since)), now) = (&mut self.corruption, core.cx.now) else { return Ok(()) };
-        if !core.statuses().is_quorum_in(&[Condition::Serving], core.cx.id, core.configuration()) {
-            *since = now;
-            return Ok(());
-        }
-        if now.saturating_sub(*since) < core.ordering.members_before() * CORRUPTION_STAGGER_TICKS
-            || now < self.stays_until
-        {
-            return Ok(());
-        }
-        tracing::error!(
-            "the local state is corrupt and the cluster can continue without this replica: restart it with an empty \
-             data directory to fetch the state from its peers"
-        );
-        self.corruption.take().map_or(Ok(()), |(fault, _)| Err(fault))
     }
 }
 

@@ -8,6 +8,7 @@ use crate::parallelizer::driver::ParallelExecutor;
 use crate::parallelizer::pool::TimeSlices;
 use crate::paxos::{Configuration, Heartbeat, Leadership, MembershipChange, ReplicaId};
 use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};
+use crate::repair_log::RepairLog;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
@@ -197,9 +198,19 @@ impl Node {
         self.checkpoints.digests.is_disputed() || self.core.ordering.divergence.has_conflict()
     }
 
-    /// Returns the first corruption that was found here.
-    pub(crate) fn corruption(&self) -> Option<&Fault> {
-        self.health.corruption()
+    /// Describes the corruption of a member's segments, from its detection until its repair is durable.
+    pub fn corruption(&self) -> Option<String> {
+        self.health.corruption.describe(&self.core.cx)
+    }
+
+    /// Returns whether the runtime must shut down gracefully and start again, to repair a segment.
+    pub fn wants_restart(&self) -> bool {
+        self.health.corruption.wants_restart()
+    }
+
+    /// Returns the recent repairs.
+    pub fn repairs(&self) -> &RepairLog {
+        self.health.corruption.log()
     }
 
     // ---- progress ----

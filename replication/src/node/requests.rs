@@ -34,7 +34,12 @@ pub(crate) fn write_refusal(core: &Core, recovery: &Recovery) -> Option<Refusal>
         // A standalone server's writes time out only on a full disk, and there is no other replica to try.
         if core.paxos().is_standalone() { Refusal::DiskFull(reason) } else { Refusal::Unavailable(reason) }
     };
-    core.refusal().or_else(|| core.ordering.batches.are_given_up().then(blocked))
+    // The next donor's cut would include the write, and this replica could not tell its reply.
+    let lacks_donor = || {
+        let reason = "this replica is waiting for a peer to repair a damaged segment; the request was not executed";
+        recovery.awaits_repair_donor(&core.cx).then(|| Refusal::Unavailable(reason.into()))
+    };
+    core.refusal().or_else(lacks_donor).or_else(|| core.ordering.batches.are_given_up().then(blocked))
 }
 
 fn fail_reads(cx: &mut Context, reads: Vec<ReadCallback>, refusal: &Refusal) {

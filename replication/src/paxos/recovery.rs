@@ -18,7 +18,7 @@ use super::frame::OrderingFrame;
 use super::rules::{Rule, Rules};
 use super::state::DurableState;
 use super::transition::incarnations_after;
-use crate::types::header::Header;
+use crate::types::header::{Content, Header};
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
 use thiserror::Error;
@@ -83,6 +83,9 @@ pub struct Recovery {
     ended: Vec<Recovered>,
     state: DurableState,
     start: Option<usize>,
+    /// Whether a frame has raised the base above the decided index, as another replica's checkpoint does. The entries
+    /// below the base may then come from a deposed leader.
+    has_skipped: bool,
     rules: Rules,
 }
 
@@ -90,7 +93,7 @@ impl Recovery {
     /// Starts a replay from a checkpoint of `configuration` at the given instance.
     pub fn new(configuration: Configuration, checkpoint: Instance, rules: Rules) -> Recovery {
         let (first, state) = (configuration.id(), DurableState::empty(configuration));
-        Recovery { first, checkpoint, ended: Vec::new(), state, start: None, rules }
+        Recovery { first, checkpoint, ended: Vec::new(), state, start: None, has_skipped: false, rules }
     }
 
     fn len_at(&self, instance: Instance) -> Result<usize, RecoveryError> {
@@ -111,6 +114,7 @@ impl Recovery {
         let base = self.len_at(frame.base)?;
         let decided = self.len_at(frame.decided)?;
         let cycle = self.state.last_cycle.next();
+        self.has_skipped |= base > self.state.decided && frame.base > self.checkpoint;
         if let Some(suffix) = frame.suffix {
             let after = self.len_at(suffix.after)?;
             let start = self.start.unwrap_or(after);
@@ -201,7 +205,13 @@ impl Recovery {
         checkpoint: Option<CheckpointMetadata>,
         log_start: LogPosition,
     ) -> Result<DurableState, RecoveryError> {
-        let Recovery { ended, state, start, rules, .. } = self;
+        let Recovery { ended, mut state, start, has_skipped, rules, .. } = self;
+        // The log was trimmed for a newer checkpoint, which is damaged. The WAL still has those entries.
+        if let Some(below) = checkpoint.and_then(|checkpoint| state.configuration.len_at(checkpoint.instance))
+            && !has_skipped
+        {
+            state.base = state.base.min(below);
+        }
         let mut checkpoint = checkpoint;
         let mut earlier = Vec::new();
         for ended in ended {
@@ -268,6 +278,18 @@ impl Recovered {
 }
 
 impl DurableState {
+    /// Returns the WAL positions of the payloads of the entries after the checkpoint and up to `last`, or `None` unless
+    /// all those entries are decided and have their payloads.
+    pub fn decided_payloads(&self, last: Instance) -> Option<Vec<LogPosition>> {
+        let end = self.configuration.len_at(last).filter(|end| *end <= self.decided && self.earlier.is_empty())?;
+        let entries = self.entries.get(self.checkpoint - self.base..end.checked_sub(self.base)?)?;
+        let batches = entries.iter().filter_map(|(entry, _)| match entry {
+            Entry::Header(header) if header.content != Content::CheckpointMarker => Some(header.id),
+            _ => None,
+        });
+        batches.map(|id| self.payloads.get(&id).copied()).collect()
+    }
+
     /// Converts the entries above the checkpoint and the stop sign, all of which must be decided.
     fn into_delivered(self) -> Vec<Delivered> {
         let DurableState { configuration, base, decided, checkpoint, stop_sign, entries, payloads, last_cycle, .. } =

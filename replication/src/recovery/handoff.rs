@@ -25,6 +25,7 @@ pub(super) mod active;
 pub(super) mod donor_selection;
 pub(super) mod fast_forward;
 
+use super::segment_copy::SegmentCopier;
 use super::{Fallback, HandoffReport, Recovery};
 use crate::batch::LocalCommand;
 use crate::constants::timeouts::{DONOR_ANSWER_TICKS, DONOR_LOST_TICKS, STRANDED_TICKS};
@@ -40,12 +41,15 @@ use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::core::reads::WaitingReads;
 use crate::paxos::{DeliveredContent, ReplicaId, Request, SessionNumber};
 use crate::recovery::phase::{DonorRequest, Phase, Trigger};
+use crate::types::alarm::Alarm;
 use crate::types::deduplication::Verdict;
 use crate::types::header::BatchId;
 use active::ActiveHandoff;
 use fast_forward::PendingFastForward;
 use skink_engine::error::Fault;
+use skink_engine::key::SegmentId;
 use skink_engine::position::Instance;
+use std::collections::BTreeSet;
 
 /// Ticks after which an unanswered request is repeated.
 const RETRY_TICKS: u64 = 50;
@@ -153,6 +157,7 @@ impl Recovery {
     pub(crate) fn session_ended(&mut self, core: &mut Core, peer: ReplicaId) {
         self.download.session_ended(&mut core.cx, peer);
         self.search.session_ended(peer);
+        self.copier.iter_mut().for_each(|copier| copier.session_ended(peer));
         if self.phase.awaits(peer) {
             self.search.allow_retry();
             self.continue_without_donor(core, Fallback::Silence);
@@ -207,8 +212,10 @@ impl Recovery {
     fn refused_during_handoff(&mut self, cx: &mut Context, from: ReplicaId) -> Result<(), Fault> {
         // After a fast-forward, a restart needs a donor too: the entries up to the cut are in neither the checkpoint
         // nor the WAL.
-        let can_replay =
-            self.fast_forwarded <= cx.engine.checkpoints().last_checkpoint() && !self.download.is_receiving();
+        let is_refilling = self.is_refilling(cx);
+        let can_replay = self.fast_forwarded <= cx.engine.checkpoints().last_checkpoint()
+            && !self.download.is_receiving()
+            && !is_refilling;
         let Some(handoff) = self.phase.handoff_mut() else { return Ok(()) };
         let (cut, without_donor) = (handoff.snapshot_index(), handoff.ticks_without_donor(cx.now));
         if without_donor >= STRANDED_TICKS && can_replay {
@@ -217,7 +224,9 @@ impl Recovery {
                  by replay instead"
             )));
         }
-        if without_donor >= DONOR_LOST_TICKS && !handoff.is_secondary(from) {
+        // Its whole checkpoint would fail verification again and again. Single segments of it may be good.
+        let is_corrupt_too = is_refilling && cx.peers.alarms.has(from, Alarm::Corruption);
+        if without_donor >= DONOR_LOST_TICKS && !handoff.is_secondary(from) && !is_corrupt_too {
             // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
             cx.send(from, Request::Checkpoint { at_least: cut.next() });
         } else if handoff.lose(from) {
@@ -253,9 +262,13 @@ impl Recovery {
             }
             _ => return core.cx.send(from, Handoff::Done { instance }),
         };
-        if let Some(record) =
-            fast_forward.filter(|it| it.instance == instance && is_recent && trigger != Trigger::Behind)
-        {
+        let may_fast_forward = match trigger {
+            Trigger::Gap => true,
+            // A repair keeps the log if it can. Should the donors turn out to be damaged too, it must be replayed.
+            Trigger::Start => !self.is_refilling(&core.cx),
+            Trigger::Behind => false,
+        };
+        if let Some(record) = fast_forward.filter(|it| it.instance == instance && is_recent && may_fast_forward) {
             let checked_log_end = self.search.reported_log_end(from);
             self.pending_fast_forward =
                 Some(PendingFastForward { donor: from, record: *record, settings, checked_log_end });
@@ -310,18 +323,24 @@ impl Recovery {
         cx.wake();
     }
 
-    /// Resumes the hand-off at startup, after a fast-forward whose state had not fully arrived.
+    /// Resumes the hand-off at startup, after a fast-forward whose state had not fully arrived, or with `discarded`
+    /// segments.
     pub(crate) fn resume_handoff(
         &mut self,
         cx: &mut Context,
         execution: &mut Execution,
         checkpoints: &mut Checkpoints,
         base: Instance,
+        discarded: BTreeSet<SegmentId>,
     ) {
         let cut = execution.executed();
-        tracing::info!(%base, %cut, "hand-off is incomplete; it will resume when a donor connects");
+        tracing::info!(%base, %cut, "the state is incomplete; a hand-off will resume when a donor connects");
         self.fast_forwarded = cut;
         self.begin_handoff(cx, execution, checkpoints, None, base, cut);
+        if let Some(handoff) = self.phase.handoff_mut().filter(|_| !discarded.is_empty()) {
+            discarded.iter().for_each(|segment| handoff.fetch_whole(*segment));
+            self.copier = Some(SegmentCopier::new(discarded));
+        }
         self.phase.seek_donor(DonorRequest { peer: None, since: cx.now, trigger: Trigger::Start });
     }
 

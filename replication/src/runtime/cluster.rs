@@ -28,6 +28,7 @@ use crate::core::options::{
 use crate::node::{Node, Output, ReadyReads, Step};
 use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
 use crate::transport::{Channel, TransportEvent};
+use crate::types::alarm::Alarm;
 use crate::types::wire::{WireVersion, WireVersions};
 use bytes::Bytes;
 use skink_engine::command::ClusterVersion;
@@ -106,6 +107,8 @@ pub(super) struct Runner {
     /// The membership state; `None` on a standalone server.
     pub(super) roster: Option<Roster>,
     watch: RecoveryTracker,
+    /// Whether the node had corruption at the last health check.
+    has_corruption: bool,
 }
 
 impl Runner {
@@ -133,6 +136,7 @@ impl Runner {
             next_tick: Instant::now(),
             status_due: Instant::now(),
             is_stopping: None,
+            has_corruption: false,
             roster,
         };
         // Publish now, so that a report is available as soon as the replica has started.
@@ -143,7 +147,7 @@ impl Runner {
     pub(super) fn run(mut self, background_thread: JoinHandle<Result<(), Fault>>) -> Result<(), Fault> {
         let configuration = self.node.configuration().clone();
         self.members_changed(&configuration);
-        let result = self.serve();
+        let result = self.serve().map_err(|fault| self.node.on_fatal(fault));
         self.end(result, background_thread)
     }
 
@@ -166,7 +170,12 @@ impl Runner {
             .join()
             .unwrap_or_else(|_| Err(Fault::Bug("the background thread panicked on a broken invariant".into())));
         let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
-        result.and(background).and(log_preparation).and(self.watermark.join())
+        result.and(background.map_err(|fault| self.node.on_fatal(fault))).and(log_preparation).and(self.watermark.join())?;
+        if self.node.wants_restart() {
+            Err(Fault::StartAgain("a damaged segment needs a repair".into()))
+        } else {
+            Ok(())
+        }
     }
 
     fn serve(&mut self) -> Result<(), Fault> {
@@ -338,6 +347,10 @@ impl Runner {
             Job::Sweep(keys) => self.node.sweep(keys),
             Job::Reap(commands, reply) => self.node.propose_cleanup(commands, Some(reply)),
             Job::Damaged(fault) => self.node.on_corruption(fault),
+            Job::Verified => {
+                self.node.on_verified()?;
+                self.shared.alarms.update(Alarm::Corruption, self.node.corruption());
+            }
             Job::Checkpoint(reply) => self.node.checkpoint(reply),
             Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),
             Job::IncomingChecked(checked) => self.node.incoming_checked(checked)?,
@@ -526,7 +539,10 @@ impl Runner {
         let now = Instant::now();
         if now >= self.status_due {
             self.status_due = now + STATUS_STEP;
-            health::check(&self.shared, &mut self.node);
+            health::check(&self.shared, &mut self.node, &mut self.has_corruption);
+            if self.node.wants_restart() {
+                self.shared.leadership_transfer.request();
+            }
             let (statistics, is_running) = (&self.shared.statistics, self.is_stopping.is_none());
             statistics.is_serving.store(is_running && self.node.is_serving(), Ordering::Relaxed);
             statistics.is_ready.store(is_running && self.node.is_ready(), Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Corruption found by reads and by background work: what is logged, and when the alarm ends.
 //!
-//! A replica of a cluster keeps the alarm until it stops itself. A single server clears it once the scrubber has
-//! verified every segment since the last report, for example because the corrupt data was deleted.
+//! A replica of a cluster keeps the alarm until it has repaired the segment. Any server also clears it once the scrubber
+//! has verified every segment since the last report, for example because the corrupt data was deleted.
 
 use crate::types::alarm::{Alarm, Alarms};
 use parking_lot::Mutex;
@@ -45,14 +45,16 @@ impl Corruption {
         true
     }
 
-    /// The scrubber, which visits the `segments` in turn, found one intact.
-    pub(crate) fn segment_verified(&self, segments: usize, alarms: &Alarms) {
+    /// The scrubber, which visits the `segments` in turn, found one intact. Returns whether that completes a pass
+    /// without any report.
+    pub(crate) fn segment_verified(&self, segments: usize) -> bool {
         let mut state = self.0.lock();
         state.verified += 1;
         // One more than a full pass: the first may have been read before the report.
-        if state.verified > segments {
+        let is_complete = state.verified > segments;
+        if is_complete {
             *state = State::default();
-            alarms.clear(Alarm::Corruption);
         }
+        is_complete
     }
 }

@@ -8,7 +8,8 @@ use crate::types::alarm::Alarm;
 use skink_engine::env::Clock;
 
 /// Raises and clears the alarms that follow from the node's state, and reports all active alarms to the peers.
-pub(super) fn check(shared: &Shared, node: &mut Node) {
+/// `has_corruption` carries that part of the state from one check to the next.
+pub(super) fn check(shared: &Shared, node: &mut Node, has_corruption: &mut bool) {
     let alarms = &shared.alarms;
     let summary = |alarm: Alarm, holds: bool| alarms.update(alarm, holds.then(|| alarm.summary().to_string()));
     summary(Alarm::MajorityLost, node.is_majority_lost());
@@ -23,11 +24,10 @@ pub(super) fn check(shared: &Shared, node: &mut Node) {
     shared.expiry_guard.check(shared.clock.system_ms(), alarms).ok();
     alarms.update(Alarm::ClockSkew, node.clock_skew());
     alarms.update(Alarm::SlowDisk, node.slow_disk());
-    // The node also finds corruption itself, while it serves a peer. Only a single server clears it: see `Corruption`.
-    if let Some(fault) = node.corruption().filter(|_| shared.options.cluster.is_some())
-        && !alarms.active().contains(Alarm::Corruption)
-    {
-        alarms.raise(Alarm::Corruption, fault.to_string());
+    // Reads and background work raise this alarm before the node hears of it, and a single server's node never does.
+    let corruption = node.corruption();
+    if std::mem::replace(has_corruption, corruption.is_some()) || corruption.is_some() {
+        alarms.update(Alarm::Corruption, corruption);
     }
     alarms.update(Alarm::UsersDiffer, differing_users(shared, node));
     alarms.update(Alarm::ScriptStuck, shared.script_threads.stuck(SCRIPT_STUCK_TIMEOUT));

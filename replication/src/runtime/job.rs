@@ -35,6 +35,8 @@ pub(crate) enum Job {
     Reap(Vec<Command>, BatchReply),
     /// A read or a background task found corruption.
     Damaged(Fault),
+    /// The scrubber has verified all segments in a row.
+    Verified,
     ChangeMembers(MembershipChange, ChangeReply),
     FinalizeUpgrade(BatchReply),
     /// A note to send to a peer.
@@ -58,6 +60,7 @@ impl Job {
             | Job::Sweep(_)
             | Job::Reap(..)
             | Job::Damaged(_)
+            | Job::Verified
             | Job::Note(..)
             | Job::BeginShutdown
             | Job::Stop => {}

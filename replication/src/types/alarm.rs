@@ -120,8 +120,8 @@ impl Alarm {
     pub fn action(self) -> &'static str {
         match self {
             Alarm::Corruption => {
-                "check the disk, then start this replica with an empty data directory, or restore a single \
-                 server from a backup"
+                "check the disk. A member of a cluster repairs itself from its peers, so keep them running and erase \
+                 nothing; if that fails, or on a single server, see \"Corruption\" in disaster-recovery.md"
             }
             Alarm::Divergence => {
                 "start all replicas, so that a majority can stop the one that differs; if none stops, run \

@@ -31,11 +31,12 @@ use crate::paxos::{
     Protocol, ReplicaId, Start,
 };
 use skink_engine::directory::catalog::Catalog;
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::Opened;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal;
-use skink_engine::wal::{FrameKind, LogFiles, LogScan};
+use skink_engine::wal::{BodyReader, FrameKind, LogFiles, LogScan};
 use std::collections::BTreeMap;
 
 /// Ticks to wait for a donor's answer before reading the whole WAL. With TCP and TLS, it takes four round trips.
@@ -91,15 +92,7 @@ impl Origin {
     }
 
     fn replay(&self, files: &LogFiles, scan: &LogScan) -> Result<(Recovery, CycleNumber), Fault> {
-        let mut recovery =
-            Recovery::new(self.configuration.clone(), self.checkpoint.instance, self.options.order.rules);
-        let mut last = CycleNumber::default();
-        for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
-            let damaged = |what: String| wal::damaged(files, frame.position, what);
-            let ordering = OrderingFrame::decode(&frame.body).map_err(|error| damaged(error.to_string()))?;
-            last = recovery.replay(ordering).map_err(|error| damaged(error.to_string()))?;
-        }
-        Ok((recovery, last))
+        replay(files, scan, &self.configuration, self.checkpoint.instance, &self.options)
     }
 
     fn protocol(&self, state: DurableState) -> Protocol {
@@ -109,6 +102,24 @@ impl Origin {
         protocol.handle(Event::Cut { log_position: self.log_position });
         protocol
     }
+}
+
+/// Replays the ordering frames of a scan after a checkpoint. Also returns the last cycle number.
+fn replay(
+    files: &LogFiles,
+    scan: &LogScan,
+    configuration: &Configuration,
+    checkpoint: Instance,
+    options: &NodeOptions,
+) -> Result<(Recovery, CycleNumber), Fault> {
+    let mut recovery = Recovery::new(configuration.clone(), checkpoint, options.order.rules);
+    let mut last = CycleNumber::default();
+    for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
+        let damaged = |what: String| wal::damaged(files, frame.position, what);
+        let ordering = OrderingFrame::decode(&frame.body).map_err(|error| damaged(error.to_string()))?;
+        last = recovery.replay(ordering).map_err(|error| damaged(error.to_string()))?;
+    }
+    Ok((recovery, last))
 }
 
 /// The state needed to read the rest of the WAL.
@@ -136,7 +147,7 @@ impl Ordering {
         membership: &Membership,
         start: StartPoint<'_>,
     ) -> Result<Ordering, Fault> {
-        let (Opened { manifest, log: mut scan, writer }, engine) = (opened, &cx.engine);
+        let (Opened { manifest, log: mut scan, writer, .. }, engine) = (opened, &cx.engine);
         let StartPoint { progress, metadata, log_position } = start;
         // The last frame holds the promise, so it is never skipped, even if the end of the WAL was damaged.
         let last_frame = scan.frames.iter().rfind(|frame| frame.kind == FrameKind::Ordering).map(|it| it.position);
@@ -214,6 +225,25 @@ impl Ordering {
             deferred_scan: is_deferred.then_some(DeferredScan { origin, tail: scan, ticks: 0 }),
             held_sessions: BTreeMap::new(),
         })
+    }
+
+    /// Checks that a restart from an older checkpoint would find every entry up to `last` in the WAL, decided and with
+    /// an intact payload.
+    pub(crate) fn check_wal_covers(&self, cx: &Context, older: &Manifest, last: Instance) -> Result<(), Fault> {
+        let uncovered =
+            || Fault::Refused(format!("the WAL lacks entries between instances {} and {last}", older.instance));
+        let fast_forward = FastForward::load(&cx.catalog()?, older.instance).map_err(Fault::Refused)?;
+        if fast_forward.is_some() || older.settings.is_none() || older.instance < self.configuration().start() {
+            return Err(uncovered());
+        }
+        let files = cx.engine.log_files();
+        let (scan, result) = wal::salvage_live(files, older.log_position);
+        result?;
+        let checkpoint = CheckpointMetadata { instance: older.instance, promise: Ballot::NONE };
+        let (recovery, _) = replay(files, &scan, self.configuration(), older.instance, &cx.options)?;
+        let state = recovery.finish(Some(checkpoint), files.start()?).map_err(|_| uncovered())?;
+        let mut reader = BodyReader::new(files);
+        state.decided_payloads(last).ok_or_else(uncovered)?.into_iter().try_for_each(|at| reader.read(at).map(drop))
     }
 
     /// Returns whether only the tail of the WAL has been read, so that Paxos is paused.

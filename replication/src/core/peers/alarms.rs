@@ -17,8 +17,8 @@ impl PeerAlarms {
         self.received.remove(&peer);
     }
 
-    /// Only corruption outlasts the session: a corrupt replica stops itself, and the alarm explains why it is
-    /// unreachable.
+    /// Only corruption outlasts the session: a corrupt replica restarts or stops, and the alarm explains why it
+    /// is unreachable.
     pub(crate) fn on_disconnect(&mut self, peer: ReplicaId) {
         if let Some(alarms) = self.received.get_mut(&peer) {
             *alarms = alarms.iter().filter(|alarm| *alarm == Alarm::Corruption).collect();
@@ -32,6 +32,10 @@ impl PeerAlarms {
     /// Returns whether `own` differs from what the peer was last told. If so, the caller must send it.
     pub(crate) fn must_send(&mut self, peer: ReplicaId, own: AlarmSet) -> bool {
         self.sent.insert(peer, own).unwrap_or_default() != own
+    }
+
+    pub(crate) fn has(&self, peer: ReplicaId, alarm: Alarm) -> bool {
+        self.received.get(&peer).is_some_and(|alarms| alarms.contains(alarm))
     }
 
     /// The alarms of these members.

@@ -30,6 +30,7 @@ use handoff::Handoff;
 use serde::{Deserialize, Serialize};
 use skink_engine::command;
 use skink_engine::command::ClusterVersion;
+use skink_engine::key::Generation;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,6 +113,44 @@ pub enum PeerMessage {
     Script(ScriptMessage),
     /// The sender works on a long script or command, and its last status still holds.
     Busy,
+    /// A message about a damaged segment of a checkpoint. From wire version 8.
+    SegmentCopy(SegmentCopy),
+}
+
+/// A message between a replica that repairs its checkpoint and a peer that may have one of the same instance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SegmentCopy {
+    /// Requests a part of a segment's file.
+    Ask {
+        /// The last instance of the checkpoint.
+        instance: Instance,
+        /// The segment.
+        segment: u16,
+        /// The byte offset in the file.
+        offset: u64,
+    },
+    /// The response to `Ask`.
+    Answer {
+        /// The last instance of the checkpoint.
+        instance: Instance,
+        /// The segment.
+        segment: u16,
+        /// `None` if the sender has no such file, or cannot read it.
+        part: Option<SegmentPart>,
+    },
+}
+
+/// A part of a segment's file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SegmentPart {
+    /// The file's generation at the sender.
+    pub generation: Generation,
+    /// Its length in the sender's checkpoint, in bytes.
+    pub length: u64,
+    /// The byte offset of the part.
+    pub offset: u64,
+    /// The bytes.
+    pub bytes: Bytes,
 }
 
 /// A message between the leader and a replica whose clients call scripts.
@@ -245,6 +284,7 @@ mod kind {
     pub const CLOCK: u8 = 28;
     pub const WAL_LATENCY: u8 = 29;
     pub const OWNED_RUN: u8 = 30;
+    pub const SEGMENT_COPY: u8 = 31;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -308,6 +348,7 @@ impl PeerMessage {
             }
             PeerMessage::Script(message) => (extend(head(kind::SCRIPT), message), none),
             PeerMessage::Busy => (head(kind::BUSY), none),
+            PeerMessage::SegmentCopy(message) => (extend(head(kind::SEGMENT_COPY), message), none),
             PeerMessage::Change(change) => (extend(head(kind::CHANGE), change), none),
             PeerMessage::ChangeRefused { configuration, why } => {
                 (extend(head(kind::CHANGE_REFUSED), &(configuration, why)), none)
@@ -386,6 +427,7 @@ impl PeerMessage {
             }
             kind::SCRIPT => PeerMessage::Script(whole(&rest)?),
             kind::BUSY => whole(&rest).map(|()| PeerMessage::Busy)?,
+            kind::SEGMENT_COPY if version.supports(ClusterVersion::V8) => PeerMessage::SegmentCopy(whole(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

@@ -169,7 +169,7 @@ impl CheckpointDonor {
                 Ok(bytes) => Bytes::from(bytes),
                 Err(fault @ Fault::Corrupt { .. }) => {
                     self.cannot_donate(source, peer, instance, &fault);
-                    source.health.on_corruption(fault, source.core.cx.now);
+                    source.health.corruption.on_found(source.core, fault);
                     break;
                 }
                 Err(fault) => return Err(fault),

@@ -257,14 +257,14 @@ impl HandoffDonor {
     }
 
     /// Handles a fault while serving a peer. After corruption, the peer is redirected to another donor, and this
-    /// replica stops once the cluster can do without it. Other faults are propagated.
+    /// replica repairs the segment. Other faults are propagated.
     fn on_fault(&mut self, source: &mut Source<'_>, peer: ReplicaId, fault: Fault) -> Result<(), Fault> {
         let Fault::Corrupt { .. } = fault else { return Err(fault) };
         tracing::error!(%peer, %fault, "cannot serve hand-off: the local state is corrupt");
         self.release(peer);
         self.is_corrupt = true;
         source.core.cx.send(peer, Handoff::Refused);
-        source.health.on_corruption(fault, source.core.cx.now);
+        source.health.corruption.on_found(source.core, fault);
         Ok(())
     }
 

@@ -149,5 +149,5 @@ fn could_lead(core: &Core, recovery: &Recovery, health: &Health) -> bool {
         && !health.is_stopping()
         && matches!(recovery.condition(core), Condition::Serving | Condition::CatchingUp)
         && health.candidacy(core, recovery) == Candidacy::Stands
-        && health.corruption().is_none()
+        && !health.corruption.is_active()
 }

@@ -9,7 +9,7 @@ use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, MAX_CHUNKS};
 use crate::paxos::ReplicaId;
 use crate::recovery::HandoffReport;
 use rustc_hash::FxHashSet;
-use skink_engine::key::KeyHash;
+use skink_engine::key::{KeyHash, SegmentId};
 use skink_engine::position::Instance;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -172,6 +172,11 @@ impl ActiveHandoff {
         self.unasked.extend(&before.wanted);
         // Sort for determinism: the keys come from a hash set.
         self.unasked.make_contiguous().sort_unstable_by_key(|hash| hash.get());
+    }
+
+    /// Requests all keys of a segment instead of its changes, because the local one is empty.
+    pub(crate) fn fetch_whole(&mut self, segment: SegmentId) {
+        self.bases[segment.index()] = Instance::ZERO;
     }
 
     pub(crate) fn donor(&self) -> Option<ReplicaId> {

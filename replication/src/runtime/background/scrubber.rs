@@ -1,7 +1,8 @@
-//! The scrubber, which finds corruption before a command does. A finding raises an alarm, and the replica stops once
-//! the cluster can do without it.
+//! The scrubber, which finds corruption before a command does. A finding raises an alarm, and a member of a cluster
+//! repairs the segment.
 
 use super::Worker;
+use crate::runtime::Job;
 use skink_engine::error::Fault;
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,10 @@ impl Worker {
         self.scrub_due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate as f64);
         match engine.maintenance().scrub(segment) {
             // The scrubber skips segments that are not installed, such as those that could not be.
-            Ok(())
-                if self.shared.options.cluster.is_none()
-                    && engine.store().installed_count() == engine.store().segment_count() =>
-            {
-                self.shared.corruption.segment_verified(engine.store().segment_count(), &self.shared.alarms);
+            Ok(()) if engine.store().installed_count() == engine.store().segment_count() => {
+                if self.shared.corruption.segment_verified(engine.store().segment_count()) {
+                    let _ = self.shared.push(Job::Verified);
+                }
             }
             Ok(()) => {}
             Err(fault @ Fault::Corrupt { .. }) => self.shared.report_corruption("the scrubber found corruption", fault),

@@ -272,7 +272,7 @@ impl Router<'_> {
     /// Returns whether a read may be stale. Never after a `WATCH`: the state of a recovering replica can move
     /// backwards, so `EXEC` could validate a read that is older than the watched revision.
     pub(crate) fn may_read_stale(&self) -> bool {
-        self.wants_stale && self.watches.is_empty()
+        self.wants_stale && self.watches.is_empty() && self.context.server.replica.has_all_segments()
     }
 
     fn defer(&mut self, command: Command, shape: Shape) {

@@ -262,7 +262,7 @@ pub(crate) fn read_range(
 
 /// Pins a cut between two batches. The cut is up to date unless `is_stale` is set.
 pub(crate) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
-    if is_stale || replica.is_current() {
+    if is_stale && replica.has_all_segments() || replica.is_current() {
         let (sender, pinned) = oneshot::channel();
         match replica.keeps_clients_waiting() {
             Some(duration) => drop(sender.send(Err(StallErrors::of(duration).refused))),

@@ -9,7 +9,6 @@ use crate::parallelizer::pool::TimeSlices;
 use crate::paxos::{Configuration, Heartbeat, Leadership, MembershipChange, ReplicaId};
 use crate::recovery::{Fallback, HandoffReport, OutOfOrderCounts, TransferReport};
 use crate::repair_log::RepairLog;
-use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
 use std::time::Duration;

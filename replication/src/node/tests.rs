@@ -38,6 +38,7 @@ mod readiness;
 mod reads;
 mod redundant_transfers;
 mod removals;
+mod repair;
 mod replay;
 mod restored;
 mod scripts;

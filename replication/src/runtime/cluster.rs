@@ -170,7 +170,10 @@ impl Runner {
             .join()
             .unwrap_or_else(|_| Err(Fault::Bug("the background thread panicked on a broken invariant".into())));
         let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
-        result.and(background.map_err(|fault| self.node.on_fatal(fault))).and(log_preparation).and(self.watermark.join())?;
+        result
+            .and(background.map_err(|fault| self.node.on_fatal(fault)))
+            .and(log_preparation)
+            .and(self.watermark.join())?;
         if self.node.wants_restart() {
             Err(Fault::StartAgain("a damaged segment needs a repair".into()))
         } else {

@@ -85,6 +85,12 @@ impl World {
         let pause = self.random.timing.between(10 * MS, 60 * MS);
         self.plan_in(pause, Next::Maintain { at, life });
         match self.try_maintain(at).and_then(|()| self.reap(at)) {
+            Err(fault @ Fault::Corrupt { .. }) if self.plan.damages_segments => {
+                if let Some(process) = &mut self.machines[at].process {
+                    process.node.on_corruption(fault);
+                }
+                Ok(())
+            }
             Err(fault) if !fault.is_transient() => self.failed(at, &fault),
             _ => Ok(()),
         }

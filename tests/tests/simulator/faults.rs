@@ -34,7 +34,7 @@ impl World {
     /// Handles a fatal fault in any thread of a process. Fails the run unless the fault was injected.
     pub fn failed(&mut self, at: usize, fault: &Fault) -> Result<(), String> {
         self.note(|| format!("{at} fails: {fault}"));
-        if let Fault::StartAgain(_) = fault {
+        if matches!(fault, Fault::StartAgain(_)) || self.restarts_to_repair(at, fault) {
             self.crash(at, End::Killed)?;
             self.plan_in(MS, Next::Start(at));
             return Ok(());
@@ -48,7 +48,7 @@ impl World {
         };
         // Corruption was detected, so the disk is replaced.
         let is_corruption = machine.is_corrupt && matches!(fault, Fault::Corrupt { .. } | Fault::Refused(_));
-        if !is_injected && !is_corruption {
+        if !is_injected && (!is_corruption || self.plan.damages_segments) {
             return Err(format!("FAULT of {at}: {fault}"));
         }
         self.crash_for_a_while(at)?;
@@ -107,7 +107,10 @@ impl World {
 
     /// Returns whether this disk can be lost safely: all members are healthy and caught up.
     pub fn may_lose_disk(&self, at: usize) -> bool {
-        if self.machines.iter().any(|machine| machine.is_corrupt) || self.needs_all_three() {
+        if self.machines.iter().any(|machine| machine.is_corrupt)
+            || self.needs_all_three()
+            || self.plan.damages_segments
+        {
             return false;
         }
         let last = self.reference.last().get();

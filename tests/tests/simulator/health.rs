@@ -16,7 +16,7 @@ const LAST_TICKS: u64 = 1500;
 const STINGY_TICKS: u64 = 6;
 
 impl World {
-    fn heal(&mut self) -> Result<(), String> {
+    pub fn heal(&mut self) -> Result<(), String> {
         self.has_faults = false;
         self.note(|| "all faults are healed".to_owned());
         for a in 0..self.machines.len() {

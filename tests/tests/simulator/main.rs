@@ -44,6 +44,7 @@ mod reading;
 mod reference;
 mod runtime;
 mod scripts;
+mod segment_damage;
 mod sessions;
 mod shutdown;
 mod trace_hash;

@@ -38,6 +38,8 @@ pub struct Plan {
     pub spares: usize,
     /// Whether disks may lose synced writes.
     pub loses_syncs: bool,
+    /// Whether this is a run of [`crate::segment_damage`], in which no operator replaces a corrupt disk.
+    pub damages_segments: bool,
     /// Whether the leader is partitioned once, while clients keep reading from it.
     pub isolates_leader: bool,
     /// Whether this is a run of [`crate::lasting_faults`].
@@ -106,6 +108,7 @@ impl Plan {
             members,
             spares,
             loses_syncs,
+            damages_segments: false,
             isolates_leader: seed % 3 == 1 && members > 1,
             has_lasting_faults: false,
             has_slow_donors: false,

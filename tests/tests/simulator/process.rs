@@ -112,6 +112,8 @@ pub struct Process {
     pub settled_ms: u64,
     /// Whether the background thread has requested a checkpoint to free disk space.
     pub wants_space: bool,
+    /// Whether a shutdown for a repair has begun.
+    pub is_restarting: bool,
     /// When the node's thread last drained its inputs.
     pub gathered_at: Option<u64>,
 }
@@ -123,6 +125,7 @@ impl Process {
             released: node.executed(),
             gathered_at: None,
             wants_space: false,
+            is_restarting: false,
             watermark: WatermarkWriter::new(Arc::clone(engine.log_files())),
             engine,
             node,

@@ -104,7 +104,7 @@ impl World {
                 self.clients.read_misses += 1;
                 self.read_in_order(at, operation);
             }
-            // The replica keeps running until the others can do without it.
+            // The replica keeps running until a peer can help.
             Err(fault @ Fault::Corrupt { .. }) if is_corrupt => {
                 process.node.on_corruption(fault);
                 self.refused(operation);

@@ -19,6 +19,7 @@ use skink_replication::batch::WriteError;
 use skink_replication::batch::round::Owner;
 use skink_replication::node::{Channel as NodeChannel, Output, Step};
 use skink_replication::paxos::{Leadership, MembershipChange, Rules};
+use skink_replication::types::alarm::Alarm;
 use skink_replication::types::wire::WireVersion;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -194,12 +195,17 @@ impl World {
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         if std::mem::take(&mut process.is_tick_due) {
             process.node.tick()?;
+            process.node.report_alarms(process.node.corruption().map(|_| Alarm::Corruption).into_iter().collect());
+            let is_restart_due = process.node.wants_restart() && !std::mem::replace(&mut process.is_restarting, true);
             if process.wants_space {
                 process.node.free_space();
             }
             if process.node.is_stalled() {
                 let peers: Vec<usize> = process.sessions.keys().map(|peer| index(*peer)).collect();
                 peers.into_iter().for_each(|peer| self.refuse(at, peer));
+            }
+            if is_restart_due {
+                self.begin_shutdown(at);
             }
         }
         Ok(())

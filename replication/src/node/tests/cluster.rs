@@ -9,6 +9,7 @@ use crate::node::message::PeerMessage;
 use crate::node::{HandoffOptions, Membership, Node, NodeOptions, Output, ReadyReads, Step};
 use crate::paxos::{self, Configuration, Leadership, ReplicaId, SessionNumber};
 use crate::recovery::RecoveryMode;
+use crate::types::alarm::Alarm;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -46,6 +47,8 @@ pub(super) struct Machine {
     clock: SimClock,
     membership: Membership,
     node: Option<Node>,
+    /// Whether it has told its peers of corruption.
+    has_alarm: bool,
 }
 
 pub(super) struct Cluster {
@@ -70,6 +73,10 @@ pub(super) struct Cluster {
     pub(super) faults: BTreeMap<ReplicaId, Option<String>>,
     /// Replicas that had to restart from their disks.
     pub(super) began_again: Vec<u8>,
+    /// Whether a replica whose disk loses power simply stops.
+    pub(super) survives_power_cuts: bool,
+    /// Changes the options of the nodes that start from now on.
+    pub(super) tune: fn(&mut NodeOptions),
     ticks: u64,
     recovery: RecoveryMode,
     /// The checkpoints in progress, while checkpoints are delayed.
@@ -143,6 +150,8 @@ impl Cluster {
             refused: BTreeSet::new(),
             faults: BTreeMap::new(),
             began_again: Vec::new(),
+            survives_power_cuts: false,
+            tune: |_| (),
             ticks: 0,
             recovery,
             slow: None,
@@ -262,7 +271,9 @@ impl Cluster {
         }
         for own in self.running() {
             let result = self.node(own.get()).tick();
-            self.is_stopped_by(own, result);
+            if !self.is_stopped_by(own, result) {
+                self.tend_corruption(own);
+            }
         }
         for _ in 0..20 {
             let mut has_moved = false;
@@ -327,13 +338,7 @@ impl Cluster {
     pub(super) fn cycle(&mut self, own: ReplicaId) -> bool {
         let mut has_moved = match self.receive(own) {
             Ok(has_moved) => has_moved,
-            Err(Fault::StartAgain(_)) => {
-                self.began_again.push(own.get());
-                self.kill(own.get());
-                self.start(own.get());
-                return true;
-            }
-            Err(fault) => panic!("replica {own}: {fault}"),
+            Err(fault) => return self.is_stopped_by(own, Err(fault)),
         };
         let mut next = Some(Step::Begin);
         while let Some(step) = next {
@@ -342,16 +347,55 @@ impl Cluster {
                 Err(fault) => return self.is_stopped_by(own, Err(fault)),
             };
             has_moved |= self.take(own) && step != Step::Begin || step == Step::Vote;
+            if !self.runs(own.get()) {
+                return true;
+            }
         }
         has_moved | self.node(own.get()).has_work()
     }
 
     fn is_stopped_by(&mut self, own: ReplicaId, result: Result<(), Fault>) -> bool {
         let Err(fault) = result else { return false };
-        let expected = self.faults.get_mut(&own);
-        *expected.unwrap_or_else(|| panic!("replica {own}: {fault}")) = Some(fault.to_string());
-        self.stop(own.get());
+        match self.node(own.get()).on_fatal(fault) {
+            _ if self.has_lost_power(own) => self.stop(own.get()),
+            Fault::StartAgain(_) => self.start_again(own),
+            fault => {
+                let expected = self.faults.get_mut(&own);
+                *expected.unwrap_or_else(|| panic!("replica {own}: {fault}")) = Some(fault.to_string());
+                self.stop(own.get());
+            }
+        }
         true
+    }
+
+    fn has_lost_power(&self, own: ReplicaId) -> bool {
+        self.survives_power_cuts && !self.machines[&own].disk.is_powered()
+    }
+
+    fn start_again(&mut self, own: ReplicaId) {
+        self.began_again.push(own.get());
+        self.stop(own.get());
+        self.start(own.get());
+        self.fix_sessions();
+    }
+
+    /// Reports corruption to the peers and restarts for its repair, as the server does.
+    fn tend_corruption(&mut self, own: ReplicaId) {
+        let Machine { node: Some(node), has_alarm, .. } = self.machines.get_mut(&own).unwrap() else { return };
+        let alarm = node.corruption().map(|_| Alarm::Corruption);
+        if std::mem::replace(has_alarm, alarm.is_some()) || alarm.is_some() {
+            node.report_alarms(alarm.into_iter().collect());
+        }
+        if node.wants_restart() {
+            let saved = node.last_cut().map_or(Ok(()), |cut| node.core.cx.engine.checkpoint(&cut, false).map(drop));
+            if !self.is_stopped_by(own, saved) {
+                self.start_again(own);
+            }
+        }
+    }
+
+    pub(super) fn disk(&self, number: u8) -> &SimDisk {
+        &self.machines[&id(number)].disk
     }
 
     fn send(&mut self, own: ReplicaId, peer: ReplicaId, session: SessionNumber, (head, body): (Vec<u8>, Bytes)) {
@@ -368,6 +412,10 @@ impl Cluster {
         let outputs = self.node(own.get()).take_outputs();
         let has_moved = !outputs.is_empty();
         for output in outputs {
+            if self.has_lost_power(own) {
+                self.stop(own.get());
+                break;
+            }
             match output {
                 Output::Send { peer, .. } | Output::Heartbeat { peer, .. }
                     if self.silent.contains(&(own.get(), peer.get())) => {}
@@ -403,13 +451,15 @@ impl Cluster {
                     match &mut self.slow {
                         Some(slow) => slow.push((own, cut)),
                         None => {
-                            let info = self.save(own, &cut);
-                            replies.into_iter().for_each(|reply| reply(Ok(info)));
+                            if let Some(info) = self.save(own, &cut) {
+                                replies.into_iter().for_each(|reply| reply(Ok(info)));
+                            }
                         }
                     }
                 }
                 Output::CheckIncoming(incoming) => {
-                    self.node(own.get()).incoming_checked(incoming.finish().map(Box::new)).unwrap();
+                    let result = self.node(own.get()).incoming_checked(incoming.finish().map(Box::new));
+                    assert!(result.is_ok() || self.has_lost_power(own), "{result:?}");
                 }
                 Output::AnswerChange(reply, result) => reply(result),
                 Output::RemoveIncoming(it) => self.node(own.get()).incoming_checked(Err(it.discard())).unwrap(),

@@ -216,16 +216,15 @@ fn change_checkpoint(cluster: &mut Cluster, number: u8, end: &str, change: fn(&m
 
 #[test]
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
-fn donor_with_corrupt_checkpoint_stops_when_safe() {
+fn donor_with_corrupt_checkpoint_is_repaired() {
     for damaged in [1, 2] {
         let mut cluster = far_behind();
         spoil_checkpoint(&mut cluster, damaged, ".seg");
-        cluster.faults.insert(id(damaged), None);
         cluster.heal();
         cluster.node(damaged).begin_donation(id(3)).unwrap();
-        cluster.until("it stops", |cluster| !cluster.runs(damaged));
-        assert!(cluster.node(3).transfer().is_some_and(|it| it.installation.is_some()), "it stopped too early");
-        cluster.check_equal(&[3 - damaged, 3]);
+        cluster.until("it restarts", |cluster| cluster.began_again.contains(&damaged));
+        allow(&mut cluster, 1 << 20);
+        cluster.check_equal(&[1, 2, 3]);
     }
 }
 
@@ -257,7 +256,6 @@ fn sole_donor_replaces_checkpoint_with_corrupt_segments() {
     for change in changes {
         let mut cluster = far_behind();
         change_checkpoint(&mut cluster, 1, ".seg", change);
-        cluster.faults.insert(id(1), None);
         allow(&mut cluster, 1 << 20);
         cluster.cut_off(2);
         cluster.start(3);

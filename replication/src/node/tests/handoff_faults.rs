@@ -145,44 +145,15 @@ fn interrupted_handoff_resumes_from_later_cut() {
     cluster.has(3, &busy(500));
 }
 
-/// The corrupt donor is needed until the recovering replica has the whole state.
 #[test]
-fn corrupt_donor_is_replaced_and_stops_when_safe() {
+fn corrupt_donor_is_replaced_and_repaired() {
     let mut cluster = begun();
     let donor = report(&mut cluster, 3).donor.get();
-    cluster.faults.insert(id(donor), None);
     cluster.damage(donor);
-    cluster.until("another donor takes over", |cluster| {
-        assert!(cluster.runs(donor), "it stops too early: {:?}", cluster.faults);
-        report(cluster, 3).donor != id(donor)
-    });
+    cluster.until("another donor takes over", |cluster| report(cluster, 3).donor != id(donor));
     cluster.node(3 - donor).core.cx.options.handoff.per_tick = 1 << 20;
-    cluster.until("it stops", |cluster| !cluster.runs(donor));
-    assert!(report(&mut cluster, 3).is_done);
-    let fault = cluster.faults[&id(donor)].clone().unwrap();
-    assert!(fault.contains("damaged at offset"), "{fault}");
-    cluster.check_equal(&[3 - donor, 3]);
-}
-
-/// Both have waited for the third replica for longer than the delay by which they defer to each other.
-#[test]
-fn only_one_of_two_corrupt_replicas_stops() {
-    let mut cluster = Cluster::new(3);
-    cluster.put(1, "before");
+    cluster.until("it is repaired", |cluster| cluster.began_again.contains(&donor) && cluster.node(donor).is_ready());
     cluster.check_equal(&[1, 2, 3]);
-    cluster.cut_off(3);
-    for number in [1, 2] {
-        cluster.node(number).on_corruption(skink_engine::error::Fault::Refused("damaged".into()));
-    }
-    cluster.run(500);
-    let serving = cluster.node(1).own_status();
-    // Neither learns that the other is stopping.
-    let leaves = [1, 2].map(|number| {
-        let node = cluster.node(number);
-        node.on_peer_status(id(3), serving, node.machine_ms());
-        node.tick().is_err()
-    });
-    assert_eq!(leaves, [true, false]);
 }
 
 /// Without sessions the hand-off would stop, and nothing else frees disk space.

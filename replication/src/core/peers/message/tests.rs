@@ -1,7 +1,9 @@
 //! Tests that every kind of message round-trips and keeps its encoding, and that malformed input is rejected.
 
 use super::handoff::{CutOffer, Handoff, sample_of_changes, samples as handoffs};
-use super::{PeerMessage, ScriptMessage, StateDigest, Transfer, UsersFingerprint, WalLatency};
+use super::{
+    PeerMessage, ScriptMessage, SegmentCopy, SegmentPart, StateDigest, Transfer, UsersFingerprint, WalLatency,
+};
 use crate::batch::admission::Resources;
 use crate::batch::round::{Owner, UserId};
 use crate::batch::{Refusal, WriteError};
@@ -20,6 +22,7 @@ use proptest::prelude::*;
 use skink_engine::command::{ClusterVersion, Settings};
 use skink_engine::engine::Headroom;
 use skink_engine::env::memory::MemoryBudget;
+use skink_engine::key::Generation;
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
@@ -38,6 +41,10 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Clock { system_ms: 1 << 40, agreed_ms: Some(300) });
     let [best, worst] = [1500, 2000].map(std::time::Duration::from_millis);
     samples.push(PeerMessage::WalLatency(Some(WalLatency { best, worst })));
+    let (instance, segment, offset) = (Instance::new(70_000).unwrap(), 255, 1 << 33);
+    let part = Some(SegmentPart { generation: Generation(300), length: 1 << 34, offset, bytes: "part".into() });
+    let copies = [SegmentCopy::Ask { instance, segment, offset }, SegmentCopy::Answer { instance, segment, part }];
+    samples.extend(copies.map(PeerMessage::SegmentCopy));
     samples
 }
 
@@ -227,7 +234,7 @@ fn rejects_status_with_out_of_range_instance() {
 
 proptest! {
     #[test]
-    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..31) {
+    fn garbage_is_an_error_or_small(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_u8..33) {
         let bytes: Vec<u8> = [WireVersion::NEWEST.get(), kind].into_iter().chain(bytes).collect();
         if let Ok(PeerMessage::Propose(headers)) = PeerMessage::decode(&bytes.into(), WireVersion::NEWEST) {
             prop_assert!(headers.len() < 200);

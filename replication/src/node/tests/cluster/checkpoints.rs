@@ -6,11 +6,12 @@ use skink_engine::engine::{CheckpointInfo, Cut};
 use std::collections::BTreeSet;
 
 impl Cluster {
-    pub(super) fn save(&mut self, own: ReplicaId, cut: &Cut) -> CheckpointInfo {
-        let node = self.node(own.get());
-        let info = node.core.cx.engine.checkpoint(cut, false).unwrap();
-        node.checkpoint_done(Some(&info));
-        info
+    /// Makes a cut durable. Returns `None` after a power cut.
+    pub(super) fn save(&mut self, own: ReplicaId, cut: &Cut) -> Option<CheckpointInfo> {
+        let result = self.node(own.get()).core.cx.engine.checkpoint(cut, false);
+        let info = (!self.has_lost_power(own)).then(|| result.unwrap())?;
+        self.node(own.get()).checkpoint_done(Some(&info));
+        Some(info)
     }
 
     /// Makes checkpoints hang from now on.

@@ -15,7 +15,7 @@ impl Cluster {
     pub(super) fn new_machine(&mut self, own: ReplicaId, prepare: impl FnOnce(&Environment) -> Membership) {
         let (environment, disk, clock) = environment(u64::from(own.get()), 16 << 20);
         let membership = prepare(&environment);
-        self.machines.insert(own, Machine { environment, disk, clock, membership, node: None });
+        self.machines.insert(own, Machine { environment, disk, clock, membership, node: None, has_alarm: false });
         self.start(own.get());
     }
 
@@ -32,7 +32,8 @@ impl Cluster {
     }
 
     pub(in crate::node::tests) fn start(&mut self, number: u8) {
-        let options = NodeOptions { recovery: self.recovery, ..options() };
+        let mut options = NodeOptions { recovery: self.recovery, ..options() };
+        (self.tune)(&mut options);
         // A restored cluster has its own identity, so take it from an existing disk.
         let format = |machine: &Machine| Directory::at(Path::new("/data")).read_format(&machine.environment).ok();
         let shape = self.machines.values().find_map(format).map(|format| format.shape);
@@ -40,9 +41,11 @@ impl Cluster {
         let machine = self.machines.get_mut(&id(number)).unwrap();
         let version = if machine.membership.is_founder { ENGINE.version } else { self.version_of_newcomers };
         let of_engine = EngineOptions { identity, version, ..ENGINE };
-        let (engine, opened) =
-            Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), of_engine, Some(4)).unwrap();
-        machine.node = Some(Node::start(Arc::new(engine), opened, &machine.membership, options).unwrap());
+        let node = Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), of_engine, Some(4))
+            .and_then(|(engine, opened)| Node::start(Arc::new(engine), opened, &machine.membership, options));
+        if !self.has_lost_power(id(number)) {
+            self.machines.get_mut(&id(number)).unwrap().node = Some(node.unwrap());
+        }
     }
 
     /// Returns a copy of the files on a stopped machine's disk.

@@ -36,7 +36,7 @@ use crate::segment::SegmentCut;
 use crate::store::Store;
 use holds::Release;
 use parking_lot::Mutex;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -118,21 +118,35 @@ impl Checkpoints {
 
     /// Requests the repair of a segment's images if one in a retained checkpoint is corrupt.
     pub(crate) fn scrub_images(&self, id: SegmentId) {
+        // The handles keep the files from being removed while they are mapped.
         let retention = self.retention.lock();
-        let cuts: Vec<_> = retention.retained().iter().map(|it| (it.folder.path(), it.segments[id.index()])).collect();
+        let kept: Vec<_> =
+            retention.retained().iter().map(|it| (Arc::clone(&it.folder), it.segments[id.index()])).collect();
         drop(retention);
-        self.images.scrub(id, &cuts);
+        kept.iter().for_each(|(folder, cut)| self.images.scrub(id, cut, &folder.path()));
     }
 
     /// Replaces the corrupt image files of one segment, in retained and held checkpoints. Returns `false` if no repair
     /// was requested.
     pub(crate) fn repair_images(&self) -> Result<bool, Fault> {
-        let Some(id) = self.store.place().image_repairs.next() else { return Ok(false) };
-        // A checkpoint without a readable manifest has no use for images.
-        let cut_in = |folder: &Path| Manifest::read(self.data.disk(), folder).ok()?.segments.get(id.index()).copied();
-        let folders = self.retained_checkpoints().into_iter();
-        let cuts: Vec<_> = folders.filter_map(|(_, folder)| cut_in(&folder).map(|cut| (folder, cut))).collect();
-        self.images.repair(id, &cuts).map(|()| true)
+        let repairs = &self.store.place().image_repairs;
+        let Some(id) = repairs.next() else { return Ok(false) };
+        let retention = self.retention.lock();
+        let held = retention.holds().detached().map(|(_, folder)| folder);
+        let folders: Vec<_> = held.chain(retention.retained().iter().map(|it| &it.folder)).cloned().collect();
+        drop(retention);
+        for folder in folders.iter().map(|folder| folder.path()) {
+            // A checkpoint without a readable manifest has no use for images.
+            if let Ok(manifest) = Manifest::read(self.data.disk(), &folder)
+                && let Some(cut) = manifest.segments.get(id.index())
+            {
+                self.images.repair(id, cut, &folder)?;
+            }
+        }
+        let refreshed = self.images.refresh(id.index(), None);
+        // If the records are corrupt, another attempt would fail too.
+        repairs.complete(id);
+        refreshed.map(|()| true)
     }
 
     /// Returns whether a retained checkpoint references a generation of a segment.

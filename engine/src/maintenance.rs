@@ -196,8 +196,8 @@ impl Maintenance {
         self.writeback.write_behind(WRITE_BEHIND_STEPS).map(drop)
     }
 
-    /// [Scrubs](Store::scrub) a segment, and verifies its index images in the retained checkpoints, which only a restart
-    /// would read. [`Maintenance::maintain`] replaces those that are corrupt.
+    /// [Scrubs](Store::scrub) a segment, and verifies its index images in the retained checkpoints, which only a
+    /// restart would read. [`Maintenance::maintain`] replaces those that are corrupt.
     ///
     /// # Errors
     /// Those of [`Store::scrub`].

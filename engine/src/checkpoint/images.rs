@@ -23,7 +23,7 @@ use crate::store::Store;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The images that were linked into a checkpoint.
@@ -136,39 +136,29 @@ impl Images {
         Ok(linked)
     }
 
-    /// Verifies the checksums of a segment's images in these checkpoints, and requests the repair of corrupt ones.
-    pub(super) fn scrub(&self, id: SegmentId, checkpoints: &[(PathBuf, SegmentCut)]) {
-        let place = self.store.place();
-        // The image may still be on its way from the backup.
-        if place.backup_backed.has(id) {
-            return;
-        }
-        for (folder, cut) in checkpoints {
-            let path = folder.join(Place::image_name(id, cut.generation));
-            // An image that cannot be opened is not used either.
-            if let Err(fault @ Fault::Corrupt { .. }) = check_image_file(place, id, cut.generation, &path) {
-                place.image_repairs.request(id, fault);
-            }
+    /// Verifies the checksums of a segment's image in a checkpoint `folder`, and requests a repair if it is corrupt.
+    pub(super) fn scrub(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) {
+        let (place, path) = (self.store.place(), folder.join(Place::image_name(id, cut.generation)));
+        // During an on-demand restore, the image may be half copied. One that cannot be opened is not used either.
+        if !place.backup_backed.has(id)
+            && let Err(fault @ Fault::Corrupt { .. }) = check_image_file(place, id, cut.generation, &path)
+        {
+            place.image_repairs.request(id, fault);
         }
     }
 
-    /// Replaces a segment's bad images in these checkpoints, and gives the installed segment a new image file.
-    pub(super) fn repair(&self, id: SegmentId, checkpoints: &[(PathBuf, SegmentCut)]) -> Result<(), Fault> {
+    /// Replaces a segment's image in a checkpoint `folder`, unless it is intact and matches the records.
+    pub(super) fn repair(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault> {
         let (_one_at_a_time, place) = (self.imaging.lock(), self.store.place());
-        for (folder, cut) in checkpoints {
-            let image = folder.join(Place::image_name(id, cut.generation));
-            let segment = folder.join(Place::segment_name(id, cut.generation));
-            let Err(_) = check_image_against_records(place, id, cut, &image, &segment) else { continue };
-            match replace_image(place, id, cut, folder) {
-                // The checkpoint has been retired meanwhile.
-                Err(Fault::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
-                result => result?,
-            }
+        let image = folder.join(Place::image_name(id, cut.generation));
+        let segment = folder.join(Place::segment_name(id, cut.generation));
+        match check_image_against_records(place, id, cut, &image, &segment)
+            .or_else(|_| replace_image(place, id, cut, folder))
+        {
+            // The checkpoint has been retired meanwhile.
+            Err(Fault::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
         }
-        let refreshed = refresh_at(&self.store.segments()[id.index()], None);
-        // If the records are corrupt, another attempt would fail too.
-        place.image_repairs.complete(id);
-        refreshed.map(drop)
     }
 
     /// Records that the newest checkpoint contains these images. The next one links them from there without syncing

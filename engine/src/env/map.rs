@@ -625,8 +625,8 @@ impl Deref for PrivateBytes {
     fn deref(&self) -> &[u8] {
         match self {
             PrivateBytes::Mapped { map, .. } => map,
-            // SAFETY: the memory is initialised, and lives as long as `self`. The simulated disk writes to it only when a
-            // test damages the file, which it does while nothing reads the image.
+            // SAFETY: the memory is initialised, and lives as long as `self`. The simulated disk writes to it only when
+            // a test damages the file, which it does while nothing reads the image.
             PrivateBytes::Simulated(it) => unsafe { std::slice::from_raw_parts(it.map.as_ptr(), it.map.len()) },
             PrivateBytes::Owned(bytes) => bytes,
         }

@@ -24,6 +24,7 @@ use crate::env::map::{Needed, PrivateBytes};
 use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, RECORD_ALIGN, SegmentId};
 use serde::{Deserialize, Serialize};
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -232,7 +233,8 @@ impl Image {
     /// Returns the probable offset of a key's record. It is not verified, and serves only for prefetching.
     #[inline]
     pub fn guess(&self, digest: u32) -> Option<u64> {
-        let Ok(found) = self.probe::<Infallible>(digest, |number| Ok(self.unverified_line(number)), |_| Ok(true));
+        let buckets = self.bytes[self.start..].as_chunks().0;
+        let Ok(found) = self.probe::<&Line, Infallible>(digest, |number| Ok(&buckets[number]), |_| Ok(true));
         found.map(|(_, offset)| offset)
     }
 
@@ -247,24 +249,25 @@ impl Image {
     }
 
     #[inline]
-    fn probe<E>(
+    fn probe<B: Borrow<Line>, E>(
         &self,
         digest: u32,
-        bucket_at: impl Fn(usize) -> Result<Line, E>,
+        bucket_at: impl Fn(usize) -> Result<B, E>,
         mut is_it: impl FnMut(u64) -> Result<bool, E>,
     ) -> Result<Option<(Slot, u64)>, E> {
         let tag = digest as u8;
         for number in self.dimensions.home(digest)..self.dimensions.buckets() {
             let bucket = bucket_at(number)?;
+            let bucket: &Line = bucket.borrow();
             for place in 0..PLACES {
                 if bucket[place] == tag {
-                    let offset = offset_in(&bucket, place);
+                    let offset = offset_in(bucket, place);
                     if offset != 0 && is_it(offset)? {
                         return Ok(Some((Slot::new(number, place), offset)));
                     }
                 }
             }
-            if offset_in(&bucket, PLACES - 1) == 0 {
+            if offset_in(bucket, PLACES - 1) == 0 {
                 break;
             }
         }

@@ -5,12 +5,12 @@ use super::{context, get, keys, put};
 use crate::backup::verify::verify;
 use crate::command::{Command, DatabaseCommand, Expiry, KeyspaceCommand, Order, Put, PutMode, Range, RangeQuery};
 use crate::command::{StringCommand, View};
-use crate::engine::{Among, Engine, EngineOptions, Found, PinnedCut, RestoreOptions};
+use crate::engine::{Among, Engine, EngineOptions, Found, MAX_HOLD, PinnedCut, RestoreOptions, Version};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::env::{Disk, Environment, Open};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
-use crate::key::{Key, SegmentId};
+use crate::key::{Key, RECORD_HEAD_LEN, SegmentId, ValueType};
 use crate::position::{Instance, LogPosition};
 use crate::segment::Image;
 use bytes::Bytes;
@@ -329,7 +329,7 @@ fn damaged_records_give_right_answers_or_blame_the_segment_file() {
 fn scrubber_finds_damage_in_header_page_and_padding() {
     let it = Fixture::new();
     it.engine.store().install_all().unwrap();
-    // The first record has 59 bytes, and the second 64.
+    // Each of the first two records has 59 bytes and 5 of padding.
     for at in [0, 20, 100, 4095].into_iter().chain(4096..4096 + 128) {
         it.disk.flip_bit(&it.file("seg"), at, 3).unwrap();
         assert!(is_corrupt(&it.engine.store().scrub(0).unwrap_err(), "0000.0.seg"), "{at}");
@@ -452,4 +452,28 @@ fn corrupt_record_does_not_leave_other_keys_of_a_write_behind() {
     let fault = it.execute(StringCommand::PutMany { entries, only_if_none_exists: false }).unwrap_err();
     assert!(is_corrupt(&fault, "0000.0.seg"), "{fault}");
     assert_eq!([2, 3].map(|key| get(&it.engine, &name(key)).unwrap() == b"new"), [true; 2]);
+}
+
+#[test]
+fn corrupt_head_of_a_collection_gives_no_size() {
+    let it = Fixture::new();
+    let (store, key, revision) = (it.engine.store(), Key::from(b"set"), at(999).revision(0));
+    // A set without nodes, of one element.
+    let value = &[0, 1, 0, 0, 0, 2, 0, 0];
+    let head = Version { key, value_type: ValueType::Set, value, revision, expires_at_ms: 0 };
+    let count_at = store.file_bytes() + (RECORD_HEAD_LEN + key.name.len() + 1) as u64;
+    store.handoff_receiver().adopt(&head).unwrap();
+    assert_eq!(store.size_of(key).elements, 1);
+    it.disk.flip_bit(&it.file("seg"), count_at, 6).unwrap();
+    assert_eq!(store.size_of(key).elements, 0);
+}
+
+#[test]
+fn image_of_a_held_checkpoint_is_replaced() {
+    let mut it = Fixture::new();
+    let held = it.engine.checkpoints().hold_checkpoint(MAX_HOLD).unwrap();
+    (0..2).for_each(|_| it.checkpoint().unwrap());
+    it.disk.flip_bit(&held.join("0000.0.idx"), PAGE_LEN as u64, 0).unwrap();
+    assert_one_repair(&it, "held");
+    assert!(verify(&it.environment, &held).unwrap().is_clean());
 }

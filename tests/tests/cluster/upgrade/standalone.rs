@@ -72,21 +72,25 @@ fn either_release_extends_the_index_images_of_the_other() {
     let folder = tempfile::tempdir().unwrap();
     let options = ["--segments", "1", "--log-file-mb", "2", "--max-value-mb", "1"];
     let mut server = Server::try_release_on(Previous, &folder.path().join("data"), &options).unwrap();
-    let mut images = BTreeSet::new();
+    let (mut images, mut expected) = (BTreeSet::new(), Vec::new());
     for (round, next) in [Current, Previous, Current, Previous].into_iter().enumerate() {
         // Half of the keys are new, and all of them are enough for a new image.
         let (first, mut wire) = (round * KEYS / 2, server.wire());
         let script = format!("for n = {first}, {} do redis.call('SET', n, ARGV[1]) end", first + KEYS - 1);
         assert_eq!(wire.call(&[b"EVAL", script.as_bytes(), b"0", &[b'a' + round as u8; 100]]), b"$-1\r\n");
         assert_eq!(wire.say("SAVE"), "+OK\\r\\n");
-        let expected = contents(&server);
         server.stop();
         let mut saved = files(&server.data().join("checkpoints")).into_iter();
         let (_, image) = saved.rfind(|(path, _)| path.extension().is_some_and(|it| it == "idx")).unwrap();
         assert!(images.insert(image), "round {round} has written an image");
         [Previous, Current].into_iter().for_each(|release| assert_verifies(release, server.data()));
         restart_as(&mut server, next);
-        assert!(contents(&server) == expected, "round {round}");
+        expected.truncate(first);
+        expected.extend([b'a' + round as u8; KEYS]);
+        let script = "local all = '' for n = 0, #redis.call('KEYS', '*') - 1 do \
+                      all = all .. redis.call('GETRANGE', n, 0, 0) end return all";
+        let found = server.wire().call(&[b"EVAL", script.as_bytes(), b"0"]);
+        assert!(found == [format!("${}\r\n", expected.len()).as_bytes(), &expected, b"\r\n"].concat(), "round {round}");
     }
     assert!(!server.log().contains("index image"), "{}", server.log());
 }

@@ -14,6 +14,7 @@
 //! archive/      checkpoints and executed batches, for point-in-time restore
 //! BACKUP        the backup's path, during an on-demand restore
 //! incoming/     a donor's checkpoint while it is being received; not part of the state
+//! lost+found/   the list of the keys that a salvage has lost; not part of the state
 //! ```
 
 pub mod catalog;
@@ -323,6 +324,10 @@ impl Directory {
         for name in FOLDERS.iter().chain(OTHERS).filter(|name| !["FORMAT", "LOCK", "lost+found"].contains(name)) {
             files::remove_tree(disk, &self.root.join(name))?;
         }
+        // The folder may be the file system's own, which only root can open.
+        for list in [self.salvage_list().with_extension("new"), self.salvage_list()] {
+            let _ = disk.remove_file(&list);
+        }
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
         files::remove_tree(disk, &self.format())?;
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))
@@ -542,6 +547,11 @@ impl Directory {
     /// Returns the path of the file that records the backup of an on-demand restore.
     pub fn lazy_restore(&self) -> PathBuf {
         self.root.join(LAZY_RESTORE)
+    }
+
+    /// Returns the path of the list of keys that a salvage has lost. No server reads or changes its folder.
+    pub fn salvage_list(&self) -> PathBuf {
+        self.root.join("lost+found").join("salvage.txt")
     }
 
     /// Returns the folder of the archive. A backup has one under the same name.

@@ -54,12 +54,15 @@ pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus, Maintenance};
 pub use crate::pacing::debt::{Debt, Gauges};
 pub use crate::pacing::disk_space::{DiskSpace, Headroom};
+pub use crate::segment::{Unnamed, Verdict};
 pub use crate::store::{
     Among, ChangeFeed, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, Store, Version,
 };
 pub use draft::{Draft, DraftError};
 pub use open::Opened;
-pub use restore::{Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite};
+pub use restore::{
+    Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage, SalvageReport,
+};
 
 use crate::backup::archive::Archive;
 use crate::command::{ClusterVersion, Command, NotFinalized};

@@ -138,6 +138,24 @@ impl Fault {
         matches!(self, Fault::Io { is_sync: false, source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
     }
 
+    /// Returns whether stored data is corrupt or the disk cannot read it, as opposed to data that this process merely
+    /// cannot access.
+    pub fn is_lost_data(&self) -> bool {
+        match self {
+            Fault::Corrupt { .. } => true,
+            // File systems with checksums also report corruption as `EBADMSG`.
+            Fault::Io { is_sync: false, source, .. } => {
+                matches!(source.raw_os_error(), Some(libc::EIO | libc::EBADMSG))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether this is corruption of a segment file or of the WAL, which a salvage can overcome.
+    pub fn is_salvageable(&self) -> bool {
+        matches!(self, Fault::Corrupt { path, .. } if path.extension().is_some_and(|it| it == "seg" || it == "log"))
+    }
+
     /// Makes a full disk an ordinary IO error, for work that does not resume when space becomes available.
     pub fn into_final(self) -> Fault {
         match self {

@@ -21,6 +21,7 @@ mod installed;
 mod rebuild;
 mod record;
 mod refresh;
+mod salvage;
 mod scrub;
 mod totals;
 mod walk;
@@ -49,6 +50,8 @@ pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
 pub(crate) use record::{Content, Kind, Record};
 pub(crate) use refresh::{NextImage, is_image_due, refresh_at, replace_image};
+pub(crate) use salvage::{Remains, SegmentSalvage, Subject};
+pub use salvage::{Unnamed, Verdict};
 pub use totals::{SpaceCount, SpaceCounts, Totals};
 
 use crate::command::Access;

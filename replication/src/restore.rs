@@ -8,6 +8,8 @@
 //! cluster
 //! ```
 //!
+//! A salvage is a restore of a survivor or a backup that drops what is corrupt, and lists the keys that this affects.
+//!
 //! The old cluster may have handed out revisions that the source knows nothing about. The new one therefore continues a
 //! whole [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
 
@@ -29,7 +31,7 @@ use crate::runtime::is_unused_restore;
 use replay::Replay;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{
-    Engine, Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite,
+    Engine, Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage,
 };
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -52,8 +54,8 @@ pub enum Scope {
     Checkpoint,
     /// A data directory's checkpoint and all of its log.
     WholeLog,
-    /// A data directory's checkpoint, and its log up to the first gap.
-    LogUpToGap,
+    /// What is intact in a checkpoint and, for a data directory, its log up to the first gap.
+    Salvage,
     /// The decided history of a data directory, a backup or a folder of backups, up to a target.
     Until(Target),
 }
@@ -104,6 +106,13 @@ pub enum Error {
     /// The same, and the partial copy could not be erased.
     #[error(transparent)]
     HalfRestored(Fault),
+    /// The source's checkpoint is corrupt.
+    #[error(
+        "{}. Use another survivor or backup if there is one, or add --accept-data-loss to keep the intact keys and \
+         list the others",
+        .0.without_advice()
+    )]
+    Corrupt(Fault),
     /// The survivor lacks writes that it once had or knows of.
     #[error(
         "{0}. Use another survivor if there is one, or add --accept-data-loss to keep everything up to instance {kept}",
@@ -128,7 +137,7 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     let _lock = match request.scope {
         Scope::Checkpoint => None,
         _ if is_directory => Some(Directory::take_read_only(environment, request.source)?),
-        Scope::Until(_) => None,
+        Scope::Until(_) | Scope::Salvage => None,
         _ => return Err(not_a_data_directory(request.source).into()),
     };
     let mut options = request.options;
@@ -149,7 +158,8 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
             Err(fault @ Fault::Io { .. }) if is_directory && request.scope == Scope::Checkpoint => {
                 return Err(fault.into());
             }
-            result => result.unwrap_or(false),
+            // What a salvage drops would make the copy differ.
+            result => result.unwrap_or(false) && request.scope != Scope::Salvage,
         };
         if is_directory || is_restore_output {
             // Replicas must agree on it.
@@ -158,7 +168,8 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     }
     let (source, survivor) = match &directory {
         Some(directory) if is_directory && (is_restore_output || request.scope != Scope::Checkpoint) => {
-            let (source, survivor) = Survivor::read(environment, directory, interrupt)?;
+            let read = if request.scope == Scope::Salvage { Survivor::read_least_corrupt } else { Survivor::read };
+            let (source, survivor) = read(environment, directory, interrupt)?;
             (source, Some(survivor.accept(request.scope)?).filter(|_| !is_restore_output))
         }
         _ => (RestoreSource::open(environment, request.source)?, None),
@@ -171,8 +182,10 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     let instance = advance(survivor.as_ref().map_or(start.instance, Survivor::highest), revision_steps)?;
 
     let mut clock_reset = None;
-    let mut rewrite = |engine: &Arc<Engine>| {
-        survivor.iter().try_for_each(|survivor| survivor.replay(engine, interrupt))?;
+    let mut rewrite = |engine: &Arc<Engine>, salvage: Option<&mut Salvage>| {
+        if let Some(survivor) = &survivor {
+            survivor.replay(engine, salvage, interrupt)?;
+        }
         let mut time_ms = start.time_ms;
         if let Some(reset) = request.clock_reset {
             clock_reset = Some(reset.apply(engine, instance, time_ms, now_ms, interrupt)?);
@@ -180,9 +193,20 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
         }
         Ok((time_ms, start.ids.to_manifest()))
     };
-    let rewrite = (survivor.is_some() || request.clock_reset.is_some()).then_some(&mut rewrite as Rewrite<'_>);
-    let lineage = if revision_steps == 0 { Lineage::Sibling } else { Lineage::NewCluster { instance, rewrite } };
-    let restored = source.restore(request.target, options, lineage, interrupt)?;
+    let (rewrite, has_changes) = (&mut rewrite as Rewrite<'_>, survivor.is_some() || request.clock_reset.is_some());
+    let lineage = match request.scope {
+        Scope::Salvage => Lineage::Salvaged { instance, rewrite },
+        _ if revision_steps == 0 => Lineage::Sibling,
+        _ => Lineage::NewCluster { instance, rewrite: has_changes.then_some(rewrite) },
+    };
+    let is_in_source = |fault: &Fault| match fault {
+        Fault::Io { path, .. } => fault.is_lost_data() && !path.starts_with(request.target),
+        fault => fault.is_salvageable(),
+    };
+    let restored = source.restore(request.target, options, lineage, interrupt).map_err(|error| match error.into() {
+        Error::Failed(fault) if request.scope != Scope::Salvage && is_in_source(&fault) => Error::Corrupt(fault),
+        error => error,
+    })?;
 
     let checkpoint = source.manifest().instance;
     let skips_later_writes =
@@ -225,7 +249,7 @@ fn replay_history(
     // Clients have also seen the revisions after the target.
     let instance = advance(history.highest, revision_steps)?;
     let (mut point, mut clock_reset) = (PointReport::default(), None);
-    let mut rewrite = |engine: &Arc<Engine>| {
+    let mut rewrite = |engine: &Arc<Engine>, _: Option<&mut Salvage>| {
         point = Replay::new(engine, checkpoint, target, interrupt).run(pieces)?;
         let mut time_ms = point.last.map_or(base.mark.time_ms, |last| last.time_ms);
         if let Some(reset) = request.clock_reset {

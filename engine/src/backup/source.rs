@@ -30,11 +30,13 @@ impl BackupFolder {
     /// # Errors
     /// Fails if the folder is not a backup, is incomplete or has another version, on corruption, or on an IO error.
     pub(crate) fn open(environment: &Environment, folder: &Path) -> Result<(BackupFolder, Manifest), Fault> {
-        BackupFolder::open_with(environment, folder, None)
+        let (backup, manifest) = BackupFolder::open_unchecked(environment, folder, None)?;
+        backup.check_lengths(&manifest)?;
+        Ok((backup, manifest))
     }
 
-    /// Like [`BackupFolder::open`], with a second folder to search for segment files.
-    pub(crate) fn open_with(
+    /// Reads only a backup's manifest. `fallback` is a second folder to search for segment files.
+    pub(crate) fn open_unchecked(
         environment: &Environment,
         folder: &Path,
         fallback: Option<PathBuf>,
@@ -42,15 +44,34 @@ impl BackupFolder {
         let manifest = read_manifest(environment, folder)?;
         let place = place(environment, &Directory::at(folder), &manifest.shape);
         let backup = BackupFolder { place, folder: folder.to_path_buf(), images: manifest.images.clone(), fallback };
+        Ok((backup, manifest))
+    }
+
+    /// Checks that every segment file exists and is long enough.
+    pub(crate) fn check_lengths(&self, manifest: &Manifest) -> Result<(), Fault> {
         for (id, cut) in manifest.files() {
-            let path = backup.locate(&Place::segment_name(id, cut.generation));
-            let file = environment.disk.open(&path, Open::Read).map_err(|error| missing(&path, error))?;
+            let (path, file) = self.open_segment(id, &cut)?;
             let len = file.len().map_err(Fault::io("reading", &path))?;
             if len < cut.length {
                 return Err(too_short(&path, len, cut.length));
             }
         }
-        Ok((backup, manifest))
+        Ok(())
+    }
+
+    fn open_segment(&self, id: SegmentId, cut: &SegmentCut) -> Result<OpenFile, Fault> {
+        let path = self.locate(&Place::segment_name(id, cut.generation));
+        let file = self.place.environment.disk.open(&path, Open::Read).map_err(|error| missing(&path, error))?;
+        Ok((path, file))
+    }
+
+    /// Verifies a segment's file, as of `cut`.
+    pub(crate) fn check_segment(&self, id: SegmentId, cut: &SegmentCut) -> Result<(), Fault> {
+        copy_segment(&self.place, id, cut, &self.open_segment(id, cut)?, |_, _| Ok(()))
+    }
+
+    pub(crate) fn place(&self) -> &Place {
+        &self.place
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -60,9 +81,8 @@ impl BackupFolder {
     /// Copies a segment's file, as of `cut`, into `folder`. The content is durable afterwards; the directory entry is
     /// not.
     pub(crate) fn restore_segment(&self, id: SegmentId, cut: &SegmentCut, folder: &Path) -> Result<(), Fault> {
-        let name = Place::segment_name(id, cut.generation);
-        let (from, to) = (self.locate(&name), folder.join(&name));
-        copy_to_new(&self.place, id, cut, &files::open(self.place.environment.disk.as_ref(), from)?, &to)
+        let to = folder.join(Place::segment_name(id, cut.generation));
+        copy_to_new(&self.place, id, cut, &self.open_segment(id, cut)?, &to)
     }
 
     /// Copies the segment's index image into `folder`, if the backup has one. A corrupt image returns an error and
@@ -81,7 +101,8 @@ impl BackupFolder {
         copy_image(&self.place, id, cut, &(from, file), &to)
     }
 
-    fn locate(&self, name: &str) -> PathBuf {
+    /// Returns the path of a segment file, which may not exist.
+    pub(crate) fn locate(&self, name: &str) -> PathBuf {
         let exists = |path: &PathBuf| self.place.environment.disk.metadata(path).is_ok();
         let (own, fallback) = (self.folder.join(name), self.fallback.as_ref().map(|folder| folder.join(name)));
         fallback.filter(|fallback| !exists(&own) && exists(fallback)).unwrap_or(own)
@@ -170,7 +191,9 @@ pub(super) fn copy_to_new(
 
 fn missing(path: &Path, error: io::Error) -> Fault {
     match error.kind() {
-        io::ErrorKind::NotFound => Fault::corrupt(path, 0, "the file is missing: the backup is not complete"),
+        io::ErrorKind::NotFound => {
+            Fault::corrupt(path, 0, "the file is missing: the backup or checkpoint is not complete")
+        }
         _ => Fault::io("opening", path)(error),
     }
 }

@@ -106,7 +106,7 @@ pub(super) fn create(
         settings: options.version.map(Settings::at),
     };
     let (format, log_files, writer) =
-        make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_| Ok(()))?;
+        make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_, _| Ok(()))?;
     Ok((complete(environment, directory, format)?, log_files, writer))
 }
 
@@ -134,14 +134,14 @@ pub(crate) fn fitting_log_file_len(max_value_len: u32) -> u64 {
 }
 
 /// Creates a data directory with one checkpoint and an empty WAL. `fill` must write the checkpoint's files durably into
-/// the folder it is given. The directory cannot be opened until it is marked [`complete`].
+/// the folder it is given, and may change their cuts. The directory cannot be opened until it is marked [`complete`].
 pub(crate) fn make(
     environment: &Environment,
     directory: &Directory,
     stage: Stage,
     log_file_len: u64,
-    manifest: Manifest,
-    fill: impl FnOnce(&Path) -> Result<(), Fault>,
+    mut manifest: Manifest,
+    fill: impl FnOnce(&Path, &mut Manifest) -> Result<(), Fault>,
 ) -> Result<(Format, Arc<LogFiles>, LogWriter), Fault> {
     let disk = environment.disk.as_ref();
     let format = Format {
@@ -160,7 +160,7 @@ pub(crate) fn make(
     let folder = Manifest::folder(&directory.checkpoints(), manifest.instance);
     disk.create_folder(&folder).map_err(Fault::io("creating", &folder))?;
     disk.sync_folder(&directory.checkpoints()).map_err(Fault::sync(&directory.checkpoints()))?;
-    fill(&folder)?;
+    fill(&folder, &mut manifest)?;
     // The new WAL is empty, whatever position the source checkpoint had.
     let manifest = Manifest { log_position: writer.durable(), is_clean_stop: true, ..manifest };
     files::write_atomically(disk, &Manifest::path(&folder), &manifest.encode())?;

@@ -11,6 +11,10 @@
 //!
 //! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty WAL.
 
+mod salvage;
+
+pub use salvage::{Salvage, SalvageReport};
+
 use super::Engine;
 use crate::backup::{BackupFolder, lazy_restore, repository};
 use crate::command::{NEEDS_VERSION_6, RESTORE_ADVICE};
@@ -19,9 +23,10 @@ use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{Directory, Format, OpenDirectory, Stage, names};
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::key::{Key, KeyHash, Space};
+use crate::files;
+use crate::key::{Key, KeyHash, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::backup_backed_len;
+use crate::segment::{Place, SegmentCut, backup_backed_len, check_image_against_records};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +61,8 @@ pub struct RestoreInfo {
     pub corrupt_images: Vec<Fault>,
     /// Why an on-demand restore could not protect its backup from being pruned.
     pub unprotected: Option<Fault>,
+    /// What a salvage has lost. It is empty after any other restore.
+    pub salvage: SalvageReport,
 }
 
 /// A failed restore.
@@ -102,8 +109,9 @@ impl Interrupt {
 }
 
 /// Changes the copied state before the new directory becomes usable. Returns the ordered time and the deduplication
-/// window that go with the result.
-pub type Rewrite<'a> = &'a mut dyn FnMut(&Arc<Engine>) -> Result<(u64, Vec<ProxyPosition>), Fault>;
+/// window that go with the result. In a salvage, it must execute commands through the [`Salvage`].
+pub type Rewrite<'a> =
+    &'a mut dyn FnMut(&Arc<Engine>, Option<&mut Salvage>) -> Result<(u64, Vec<ProxyPosition>), Fault>;
 
 /// How the new directory relates to its source.
 pub enum Lineage<'a> {
@@ -116,23 +124,31 @@ pub enum Lineage<'a> {
         /// Applied to the copy. It must not use revisions above `instance`.
         rewrite: Option<Rewrite<'a>>,
     },
+    /// It starts a new cluster with what is left of a source that may be corrupt. It is never restored on demand.
+    Salvaged {
+        /// The new cluster continues after this instance, which is above the checkpoint's.
+        instance: Instance,
+        /// Applied to the copy. It must not use revisions above `instance`.
+        rewrite: Rewrite<'a>,
+    },
 }
 
-/// A checkpoint to restore. Its segment files exist and are long enough; their records are verified while they are
-/// copied.
+/// A checkpoint to restore. Its segment files are verified while they are copied.
 pub struct RestoreSource {
     environment: Environment,
     files: BackupFolder,
     manifest: Manifest,
+    /// The data directory that holds the checkpoint.
+    directory: Option<Directory>,
 }
 
 impl RestoreSource {
     /// Opens a backup, or a checkpoint folder.
     ///
     /// # Errors
-    /// The folder is not a backup, is incomplete or has another version; IO errors.
+    /// The folder is not a backup or has another version; IO errors.
     pub fn open(environment: &Environment, folder: &Path) -> Result<RestoreSource, Fault> {
-        let (files, manifest) = BackupFolder::open(environment, folder)?;
+        let (files, manifest) = BackupFolder::open_unchecked(environment, folder, None)?;
         RestoreSource::new(environment, files, manifest)
     }
 
@@ -144,8 +160,8 @@ impl RestoreSource {
     pub fn open_in(environment: &Environment, directory: &Directory, folder: &Path) -> Result<RestoreSource, Fault> {
         // During an on-demand restore, the file of an uncopied segment in `segments/` is incomplete.
         let fallback = lazy_restore::lazy_restore_of(environment, directory)?.unwrap_or_else(|| directory.segments());
-        let (files, manifest) = BackupFolder::open_with(environment, folder, Some(fallback))?;
-        RestoreSource::new(environment, files, manifest)
+        let (files, manifest) = BackupFolder::open_unchecked(environment, folder, Some(fallback))?;
+        Ok(RestoreSource { directory: Some(directory.clone()), ..RestoreSource::new(environment, files, manifest)? })
     }
 
     fn new(environment: &Environment, files: BackupFolder, manifest: Manifest) -> Result<RestoreSource, Fault> {
@@ -153,7 +169,7 @@ impl RestoreSource {
             let shown = files.folder().display();
             return Err(Fault::Incompatible(format!("{shown} {NEEDS_VERSION_6}; {RESTORE_ADVICE}")));
         }
-        Ok(RestoreSource { environment: environment.clone(), files, manifest })
+        Ok(RestoreSource { environment: environment.clone(), files, manifest, directory: None })
     }
 
     /// The checkpoint's manifest.
@@ -161,10 +177,27 @@ impl RestoreSource {
         &self.manifest
     }
 
+    /// Reads all segment files, and counts those that are corrupt or missing.
+    ///
+    /// # Errors
+    /// Fails on an interrupt, or on an IO error that does not mean lost data.
+    pub fn count_corrupt_segments(&self, interrupt: &Interrupt) -> Result<usize, Fault> {
+        let mut count = 0;
+        for (id, cut) in self.manifest.files() {
+            interrupt.check()?;
+            match self.files.check_segment(id, &cut) {
+                Err(fault) if fault.is_lost_data() => count += 1,
+                result => result?,
+            }
+        }
+        Ok(count)
+    }
+
     /// Builds a data directory at `root`, which must be absent, empty or half restored.
     ///
     /// # Errors
-    /// Fails if the target is unusable, a segment is corrupt or the rewrite fails, on an interrupt, or on an IO error.
+    /// Fails if the target is unusable, if a segment is corrupt and is not to be salvaged, if the rewrite fails, on an
+    /// interrupt, or on an IO error.
     pub fn restore(
         &self,
         root: &Path,
@@ -173,6 +206,10 @@ impl RestoreSource {
         interrupt: &Interrupt,
     ) -> Result<RestoreInfo, RestoreError> {
         let environment = &self.environment;
+        match lineage {
+            Lineage::Salvaged { .. } => assert!(!options.is_on_demand, "a salvage copies all segments"),
+            _ => self.files.check_lengths(&self.manifest)?,
+        }
         if options.is_on_demand {
             lazy_restore::check_is_permanent(environment, self.files.folder())?;
         }
@@ -186,7 +223,9 @@ impl RestoreSource {
             if !is_half_restored {
                 // What may remain is an empty directory as far as a server or another restore is concerned.
                 let _ = environment.disk.remove_file(&directory.lock_file());
-                let _ = (!existed).then(|| environment.disk.remove_folder(root));
+                for folder in directory.salvage_list().ancestors().skip(1).take(2).filter(|_| !existed) {
+                    let _ = environment.disk.remove_folder(folder);
+                }
             }
             RestoreError { fault: fault.into_final(), is_half_restored }
         })
@@ -206,24 +245,37 @@ impl RestoreSource {
         check_disk_space(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
         // The old cluster's members and ballots do not apply to the new one.
         let mut manifest = Manifest { ordering: Vec::new(), ..self.manifest.clone() };
-        let rewrite = match lineage {
-            Lineage::Sibling => None,
-            Lineage::NewCluster { instance, rewrite } => {
-                assert!(instance >= manifest.instance, "a restore never lowers revisions");
-                manifest.instance = instance;
-                manifest.shape.cluster = cluster_number(&manifest);
-                rewrite
+        let (instance, rewrite, mut salvage) = match lineage {
+            Lineage::Sibling => (None, None, None),
+            Lineage::NewCluster { instance, rewrite } => (Some(instance), rewrite, None),
+            Lineage::Salvaged { instance, rewrite } => {
+                let salvage = Salvage::new(environment, self.directory.as_ref(), &manifest, directory, interrupt);
+                (Some(instance), Some(rewrite), Some(salvage))
             }
         };
-        let (mut result, mut corrupt_images) = (manifest.clone(), Vec::new());
-        let fill = |folder: &Path| match is_on_demand {
+        if let Some(instance) = instance {
+            assert!(instance >= manifest.instance, "a restore never lowers revisions");
+            manifest.instance = instance;
+            manifest.shape.cluster = cluster_number(&manifest);
+        }
+        let (mut result, mut corrupt_images, mut losses) = (manifest.clone(), Vec::new(), SalvageReport::default());
+        let fill = |folder: &Path, copy: &mut Manifest| match is_on_demand {
             true => lazy_restore::note(environment, directory, self.files.folder()),
-            false => self.copy_files(folder, interrupt).map(|damaged| corrupt_images = damaged),
+            false => self.copy_files(folder, copy, salvage.as_mut(), interrupt).map(|damaged| corrupt_images = damaged),
         };
         let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
         if let Some(rewrite) = rewrite {
             let (environment, directory) = (environment.clone(), directory.clone());
-            result = apply(OpenDirectory::new(environment, directory, format, log_files), rewrite)?;
+            let data = OpenDirectory::new(environment, directory, format, log_files);
+            result = match &mut salvage {
+                None => apply(data, rewrite)?,
+                Some(salvage) => apply(data, &mut |engine, _| {
+                    salvage.mend(engine, self.manifest.instance.revision(0))?;
+                    let progress = rewrite(engine, Some(salvage))?;
+                    losses = salvage.finish(engine, result.instance.revision(0))?;
+                    Ok(progress)
+                })?,
+            };
         }
         interrupt.check()?;
         let (disk, backup, id) = (environment.disk.as_ref(), self.files.folder(), format.directory);
@@ -239,23 +291,55 @@ impl RestoreSource {
             bytes: result.segment_bytes(),
             corrupt_images,
             unprotected: unprotected.and_then(Result::err),
+            salvage: losses,
         })
     }
 
-    /// Copies segment files and index images into a checkpoint folder. Returns the corrupt images, which are skipped.
-    fn copy_files(&self, folder: &Path, interrupt: &Interrupt) -> Result<Vec<Fault>, Fault> {
+    /// Copies segment files and index images into a checkpoint folder, whose manifest is `copy`. Returns the corrupt
+    /// images, which are skipped.
+    fn copy_files(
+        &self,
+        folder: &Path,
+        copy: &mut Manifest,
+        mut salvage: Option<&mut Salvage>,
+        interrupt: &Interrupt,
+    ) -> Result<Vec<Fault>, Fault> {
         let (mut corrupt_images, mut done, total) = (Vec::new(), 0, self.manifest.segment_bytes());
         for (id, cut) in self.manifest.files() {
             interrupt.check()?;
-            self.files.restore_segment(id, &cut, folder)?;
-            match self.files.restore_image(id, &cut, folder) {
-                Err(damage @ Fault::Corrupt { .. }) => corrupt_images.push(damage),
-                result => result?,
+            match (self.files.restore_segment(id, &cut, folder), &mut salvage) {
+                (Ok(()), salvage) => match self.copy_image(id, &cut, folder, salvage.is_some()) {
+                    Err(damage @ Fault::Corrupt { .. }) => corrupt_images.push(damage),
+                    result => result?,
+                },
+                (Err(damage), Some(salvage)) if damage.is_lost_data() => {
+                    copy.segments[id.index()] =
+                        salvage.copy_segment((&self.files, &self.manifest), id, damage, folder)?;
+                    copy.images.remove(&id);
+                }
+                (Err(fault), _) => return Err(fault),
             }
             done += cut.length;
             interrupt.progress.iter().for_each(|progress| progress(done, total));
         }
         Ok(corrupt_images)
+    }
+
+    /// Copies the image of a segment that has been copied. If it `is_suspect`, also compares it with the records.
+    fn copy_image(&self, id: SegmentId, cut: &SegmentCut, folder: &Path, is_suspect: bool) -> Result<(), Fault> {
+        self.files.restore_image(id, cut, folder)?;
+        if !is_suspect {
+            return Ok(());
+        }
+        let name = Place::image_name(id, cut.generation);
+        let (image, segment) = (folder.join(&name), folder.join(Place::segment_name(id, cut.generation)));
+        match check_image_against_records(self.files.place(), id, cut, &image, &segment) {
+            Err(Fault::Corrupt { offset, what, .. }) => {
+                files::remove_incrementally(self.environment.disk.as_ref(), &image)?;
+                Err(Fault::corrupt(&self.files.folder().join(name), offset, what))
+            }
+            result => result,
+        }
     }
 }
 
@@ -282,7 +366,7 @@ fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     let (engine, opened) = Engine::load(data.place(), data, None, None, false)?;
     opened.check_complete()?;
     let engine = Arc::new(engine);
-    let (time_ms, proxies) = rewrite(&engine)?;
+    let (time_ms, proxies) = rewrite(&engine, None)?;
     engine.checkpoints().images().refresh_images(UNINDEXED_TAIL)?;
     let cut =
         engine.checkpoints().cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());

@@ -16,6 +16,7 @@ mod model;
 mod obsolete_files;
 mod reaping;
 mod restore;
+mod salvage;
 mod scrub;
 mod syncs;
 mod threads;

@@ -122,6 +122,14 @@ impl Head {
         fits.then_some(head)
     }
 
+    /// Verifies and returns the head and the key at the start of `bytes`, which need not hold the value.
+    pub fn read(bytes: &[u8]) -> Option<(Head, Key<'_>)> {
+        let fixed = bytes.first_chunk()?;
+        let head = Head::parse(fixed)?;
+        let key = bytes.get(RECORD_HEAD_LEN..head.value_offset())?;
+        (head_crc(&fixed[4..], key) == u32_at(fixed, 0)).then(|| (head, Key::new(head.space, key)))
+    }
+
     /// Serializes the record into `room`, which must be exactly `record_len` bytes long.
     pub fn write(&self, key: &[u8], value: &[u8], room: &mut [u8]) {
         let (head, rest) = room.split_at_mut(RECORD_HEAD_LEN);

@@ -124,9 +124,13 @@ impl LogFiles {
         Ok(Some(OpenFile { file, header, first, len, window: RefCell::default() }))
     }
 
+    fn open_existing(&self, first: LogPosition) -> Result<OpenFile, Fault> {
+        self.open_to_read(first)?.ok_or_else(|| missing(self, first))
+    }
+
     /// Opens a file for a scan and rejects a truncated one, whose end would be mistaken for the end of the WAL.
     fn open_whole(&self, first: LogPosition) -> Result<OpenFile, Fault> {
-        let open = self.open_to_read(first)?.ok_or_else(|| missing(self, first))?;
+        let open = self.open_existing(first)?;
         if open.len < self.options.file_len {
             let what = format!("WAL file is truncated, expected {} bytes", self.options.file_len);
             return Err(Fault::corrupt(&self.path_of(first), open.len, what));
@@ -260,6 +264,14 @@ pub(super) fn scan_until(
 pub fn salvage(files: &LogFiles, from: LogPosition, wal_index: &WalIndex) -> (LogScan, Result<(), Fault>) {
     let mut scan = LogScan::empty(files, from);
     let result = walk(files, &mut scan, None, false, wal_index);
+    if result.is_err() {
+        // The start of a truncated file may be intact. The first fault already says what is wrong.
+        let mut longer = LogScan::empty(files, from);
+        let _ = follow_writes(files, &mut longer, None, false, wal_index, LogFiles::open_existing);
+        if longer.frames.len() > scan.frames.len() {
+            scan = LogScan { torn: 0, ..longer };
+        }
+    }
     (scan, result)
 }
 
@@ -289,7 +301,7 @@ fn walk(
 ) -> Result<(), Fault> {
     // Read it first: both may advance during the scan.
     let watermark = until.is_none().then(|| files.watermark());
-    follow_writes(files, scan, until, was_clean, wal_index)?;
+    follow_writes(files, scan, until, was_clean, wal_index, LogFiles::open_whole)?;
     match watermark.filter(|frame| *frame >= scan.end) {
         Some(frame) => {
             let what = format!("the WAL ends here, but its watermark proves that position {frame} was durable");
@@ -306,6 +318,7 @@ fn follow_writes(
     until: Option<LogPosition>,
     was_clean: bool,
     wal_index: &WalIndex,
+    open_file: fn(&LogFiles, LogPosition) -> Result<OpenFile, Fault>,
 ) -> Result<(), Fault> {
     let from = scan.end;
     let mut position = from;
@@ -314,7 +327,7 @@ fn follow_writes(
     let mut complete: Option<WriteMark> = None;
     // The last write of the previous file, while nothing has been found in this one.
     let mut ended: Option<Range<LogPosition>> = None;
-    let mut open = files.open_whole(files.first_of(from))?;
+    let mut open = open_file(files, files.first_of(from))?;
     loop {
         if Some(scan.end) == until {
             return Ok(());
@@ -333,7 +346,7 @@ fn follow_writes(
             (position, complete, ended) = (noted.end, None, None);
             write = WriteMark { frames: scan.frames.len(), heads: Vec::new() };
             if is_end {
-                open = files.open_whole(file_end)?;
+                open = open_file(files, file_end)?;
                 position = file_end.plus(BLOCK as u64);
             }
             scan.end = position;
@@ -388,7 +401,7 @@ fn follow_writes(
             if head.kind == FrameKind::End || position == file_end {
                 ended = Some(head.write_start..position);
                 // The next file is created before this one's end frame is written.
-                let next = files.open_whole(file_end)?;
+                let next = open_file(files, file_end)?;
                 position = file_end.plus(BLOCK as u64);
                 scan.end = position;
                 open = next;
@@ -469,7 +482,7 @@ impl<'f> BodyReader<'f> {
         let first = self.files.first_of(position);
         let open = match self.open.take() {
             Some(open) if open.first == first => open,
-            _ => self.files.open_to_read(first)?.ok_or_else(|| missing(self.files, first))?,
+            _ => self.files.open_existing(first)?,
         };
         let open = self.open.insert(open);
         match self.files.head_at(open, position)? {

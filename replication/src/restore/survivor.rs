@@ -17,9 +17,10 @@ use crate::log_reader::accepted_log::{
 use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::{Work, execute_in_order};
 use crate::types::header::Header;
-use skink_engine::directory::Directory;
+use skink_engine::command::Context;
 use skink_engine::directory::manifest::Manifest;
-use skink_engine::engine::{Engine, Interrupt, RestoreSource};
+use skink_engine::directory::{Directory, Format};
+use skink_engine::engine::{Engine, Interrupt, RestoreSource, Salvage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
@@ -46,7 +47,7 @@ pub struct ReplayReport {
     pub duplicates: u64,
     /// Whether the log ends with an incomplete write, which this replica never acknowledged.
     pub has_torn_tail: bool,
-    /// Newer checkpoints that could not be used.
+    /// Newer checkpoints that could not be used, or would have lost more.
     pub skipped_checkpoints: Vec<Fault>,
     /// What is missing.
     pub loss: Option<Loss>,
@@ -119,6 +120,8 @@ pub(super) struct Survivor {
     batches: Vec<Batch>,
     /// The execution progress after the batches.
     progress: Progress,
+    /// The last instance whose entry is certain to be the decided one.
+    certain: Instance,
     report: ReplayReport,
 }
 
@@ -133,14 +136,67 @@ impl Survivor {
         let (folder, skipped) = newest_usable_checkpoint(environment, directory, &format)?;
         refuse_placeholder(environment, directory, &folder)?;
         let source = RestoreSource::open_in(environment, directory, &folder)?;
-        let manifest = source.manifest();
-        let files = directory.log_files(environment, &format);
+        let survivor = Survivor::read_log(environment, (directory, &format), source.manifest(), skipped, interrupt)?;
+        Ok((source, survivor))
+    }
+
+    /// Like [`Survivor::read`], but returns an older checkpoint if fewer of its segments are corrupt and the log leads
+    /// from it to the same state. Replay then writes the corrupt records again.
+    pub(super) fn read_least_corrupt(
+        environment: &Environment,
+        directory: &Directory,
+        interrupt: &Interrupt,
+    ) -> Result<(RestoreSource, Survivor), Fault> {
+        let (mut source, mut survivor) = Survivor::read(environment, directory, interrupt)?;
+        let (format, checkpoints) = (directory.read_format(environment)?, directory.checkpoints());
+        let newest = source.manifest().instance;
+        let names = environment.disk.list(&checkpoints).map_err(Fault::io("listing", &checkpoints))?;
+        let mut fewest = None;
+        for instance in names.iter().rev().filter_map(|name| Manifest::instance_of_name(name)) {
+            let folder = Manifest::folder(&checkpoints, instance);
+            let Ok(older) = RestoreSource::open_in(environment, directory, &folder) else { continue };
+            let manifest = older.manifest();
+            if instance >= newest || (manifest.instance, manifest.shape) != (instance, format.shape) {
+                continue;
+            }
+            let corrupt = *fewest.insert(fewest.map_or_else(|| source.count_corrupt_segments(interrupt), Ok)?);
+            if corrupt == 0 {
+                break;
+            }
+            let longer = Survivor::read_log(environment, (directory, &format), manifest, Vec::new(), interrupt);
+            let Ok(mut longer) = longer else { continue };
+            if longer.certain < newest || longer.report.last_kept != survivor.report.last_kept {
+                continue;
+            }
+            let fewer = older.count_corrupt_segments(interrupt)?;
+            if fewer < corrupt {
+                let skipped = Manifest::folder(&checkpoints, source.manifest().instance);
+                let ReplayReport { loss, mut skipped_checkpoints, .. } = survivor.report;
+                skipped_checkpoints
+                    .push(Fault::Refused(format!("{} has {corrupt} corrupt segment file(s)", skipped.display())));
+                longer.report = ReplayReport { loss, skipped_checkpoints, ..longer.report };
+                (source, survivor, fewest) = (older, longer, Some(fewer));
+            }
+        }
+        Ok((source, survivor))
+    }
+
+    /// Reads the log after a checkpoint. `skipped` are the newer checkpoints that cannot be used.
+    fn read_log(
+        environment: &Environment,
+        (directory, format): (&Directory, &Format),
+        manifest: &Manifest,
+        skipped: Vec<(Instance, Fault)>,
+        interrupt: &Interrupt,
+    ) -> Result<Survivor, Fault> {
+        let files = directory.log_files(environment, format);
         let (scan, scanned) = wal::salvage(&files, manifest.log_position, &files.index_from(manifest.log_position));
         let (configuration, is_newcomer) = membership(environment, directory, manifest)?;
         let log = AcceptedLog::read(&files, &scan, manifest, configuration);
 
         let report = ReplayReport { has_torn_tail: scan.torn > 0, ..ReplayReport::default() };
-        let mut survivor = Survivor { files, batches: Vec::new(), progress: Progress::at(manifest), report };
+        let mut survivor =
+            Survivor { files, batches: Vec::new(), progress: Progress::at(manifest), certain: log.certain, report };
         let gap = survivor.plan(&log, manifest, interrupt)?;
         let AcceptedLog { decided, highest, end, .. } = log;
         let end = end.map(|end| match end {
@@ -163,7 +219,7 @@ impl Survivor {
         survivor.report.last_kept = last_kept;
         survivor.report.loss = cause.map(|cause| Loss { last_kept, last_known: highest.max(known_decided), cause });
         survivor.report.skipped_checkpoints = skipped.into_iter().map(|(_, fault)| fault).collect();
-        Ok((source, survivor))
+        Ok(survivor)
     }
 
     /// Keeps the entries up to the first one that cannot be executed. Returns why it stopped early.
@@ -201,7 +257,7 @@ impl Survivor {
 
     /// Refuses a survivor with a gap, unless the scope allows one.
     pub(super) fn accept(mut self, scope: Scope) -> Result<Survivor, Error> {
-        match self.report.loss.take_if(|_| scope != Scope::LogUpToGap) {
+        match self.report.loss.take_if(|_| scope != Scope::Salvage) {
             Some(loss) => Err(Error::DataLoss(Box::new(loss))),
             None => Ok(self),
         }
@@ -218,14 +274,32 @@ impl Survivor {
     }
 
     /// Executes the batches on a copy of the checkpoint, with their original revisions and times.
-    pub(super) fn replay(&self, engine: &Arc<Engine>, interrupt: &Interrupt) -> Result<(), Fault> {
+    pub(super) fn replay(
+        &self,
+        engine: &Arc<Engine>,
+        mut salvage: Option<&mut Salvage>,
+        interrupt: &Interrupt,
+    ) -> Result<(), Fault> {
+        let max_value_len = engine.format().shape.max_value_len as usize;
         let (executor, mut reader) = (OnEngine::new(engine), BodyReader::new(&self.files));
         for batches in self.batches.chunks(COMPACTION_INTERVAL) {
             for batch in batches {
                 interrupt.check()?;
                 let commands = read_commands(&self.files, &mut reader, &batch.header, batch.payload)?;
-                let work = Work { instance: batch.instance, time_ms: batch.time_ms, commands: &commands };
-                execute_in_order(&work, &executor, false, &mut Vec::new())?;
+                let Some(salvage) = &mut salvage else {
+                    let work = Work { instance: batch.instance, time_ms: batch.time_ms, commands: &commands };
+                    execute_in_order(&work, &executor, false, &mut Vec::new())
+                        .map_err(|fault| engine.store().as_corruption(fault))?;
+                    continue;
+                };
+                for (index, local) in (0..=u16::MAX).zip(&commands) {
+                    let revision = batch.instance.revision(index);
+                    salvage.execute(
+                        engine,
+                        &local.command,
+                        Context { revision, now_ms: batch.time_ms, max_value_len },
+                    )?;
+                }
             }
             while engine.maintenance().maintain(&|_| ())? {}
         }
@@ -249,12 +323,10 @@ fn read_commands(
 /// Distinguishes lost data from data that this process merely cannot access: `--accept-data-loss` must not drop writes
 /// because of a permission or a resource limit.
 fn as_corruption(fault: Fault) -> Result<LossCause, Fault> {
-    match &fault {
-        Fault::Corrupt { .. } | Fault::Refused(_) => Ok(LossCause::Corruption(fault)),
-        Fault::Io { source, .. } if rustix::io::Errno::from_io_error(source) == Some(rustix::io::Errno::IO) => {
-            Ok(LossCause::Corruption(fault))
-        }
-        _ => Err(fault),
+    if fault.is_lost_data() || matches!(fault, Fault::Refused(_)) {
+        Ok(LossCause::Corruption(fault))
+    } else {
+        Err(fault)
     }
 }
 

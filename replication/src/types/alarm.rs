@@ -121,7 +121,8 @@ impl Alarm {
         match self {
             Alarm::Corruption => {
                 "check the disk. A member of a cluster repairs itself from its peers, so keep them running and erase \
-                 nothing; if that fails, or on a single server, see \"Corruption\" in disaster-recovery.md"
+                 nothing; if that fails, or on a single server, restore from a backup or salvage with `skink restore \
+                 --accept-data-loss`: see \"Corruption\" in disaster-recovery.md"
             }
             Alarm::Divergence => {
                 "start all replicas, so that a majority can stop the one that differs; if none stops, run \

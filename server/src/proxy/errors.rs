@@ -30,7 +30,9 @@ pub(crate) fn report_condition(replica: &Replica, fault: &Fault) -> Option<Strin
                 true => {
                     format!("TRYAGAIN {fault}; this replica fetches the segment from a peer: use another, or try again")
                 }
-                false => format!("DAMAGED {fault}"),
+                false => {
+                    format!("DAMAGED {fault}; restore a backup, or salvage with `skink restore --accept-data-loss`")
+                }
             })
         }
         _ => {

@@ -1,6 +1,7 @@
 //! `skink restore`: creates a data directory from a backup, from a surviving replica, or at a point in time.
 
 mod point;
+mod salvage;
 mod summary;
 
 use crate::config::cli::RestoreArguments;
@@ -117,9 +118,9 @@ fn restore(
         ownership::check_owner_can_read(target, &source)?;
     }
     let scope = match (arguments.force_new_cluster, arguments.accept_data_loss) {
-        (false, _) => point::target(arguments).map_or(Scope::Checkpoint, Scope::Until),
+        (false, false) => point::target(arguments).map_or(Scope::Checkpoint, Scope::Until),
         (true, false) => Scope::WholeLog,
-        (true, true) => Scope::LogUpToGap,
+        (_, true) => Scope::Salvage,
     };
     let shift = match arguments.shift_deadlines {
         None => DeadlineShift::By(0),

@@ -48,6 +48,13 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
     for fault in &found.damage {
         report::print(fault);
     }
+    if found.damage.iter().any(Fault::is_salvageable) {
+        let folder = selected.folder().display();
+        report::warn(&format!(
+            "if no other replica or backup has this data, salvage what is intact with \
+             `skink restore {folder} --data NEW --accept-data-loss`"
+        ));
+    }
     Ok(ExitCode::FAILURE)
 }
 

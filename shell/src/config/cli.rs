@@ -205,8 +205,8 @@ fn period(text: &str) -> Result<Duration, String> {
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
     /// A backup, a folder of skink backup (its newest backup), a checkpoint, the output of another restore or, with
-    /// --force-new-cluster, a surviving replica's data directory. With --until or --before: a backup, a folder of
-    /// backups or a stopped replica's data directory
+    /// --force-new-cluster or --accept-data-loss, a stopped server's data directory. With --until or --before: a
+    /// backup, a folder of backups or a stopped replica's data directory
     #[arg(value_name = "SOURCE")]
     pub source: PathBuf,
     /// The data directory to create; it must be empty or not exist.
@@ -232,9 +232,9 @@ pub struct RestoreArguments {
     /// one surviving replica, then restore the others from the result
     #[arg(long)]
     pub force_new_cluster: bool,
-    /// If the surviving replica has a gap, a corrupt WAL or an unfinished hand-off, keep the writes before that point
-    /// and drop the rest
-    #[arg(long, requires = "force_new_cluster")]
+    /// Salvage a corrupt data directory or backup: keep every intact key and the writes before the first gap in the
+    /// WAL, and list the keys that are lost or doubtful. For a data directory, this implies --force-new-cluster
+    #[arg(long, conflicts_with_all = ["on_demand", "until", "before"])]
     pub accept_data_loss: bool,
     /// Advance revisions by N steps of 4,000,000,000 batches, so that stale conditional writes fail. Use 2 when you
     /// restore a backup for the second time, 3 for the third, and the same N for all replicas [default: 1]
@@ -489,12 +489,7 @@ mod tests {
         };
         assert_eq!((restore.source.to_str(), restore.data.to_str()), (Some("b"), Some("d")));
         assert_eq!(restore.log_file_mb, Some(8));
-        for line in [
-            "skink restore b",
-            "skink restore --data d",
-            "skink restore b --data d --accept-data-loss",
-            "skink restore b --data d --shift-deadlines -5",
-        ] {
+        for line in ["skink restore b", "skink restore --data d", "skink restore b --data d --shift-deadlines -5"] {
             assert_eq!(parsed(line).unwrap_err().kind(), ErrorKind::MissingRequiredArgument, "{line}");
         }
     }

@@ -1,4 +1,4 @@
-//! Disaster recovery with `skink restore`: from a survivor, with advanced revisions, and after a wrong clock.
+//! Disaster recovery with `skink restore`: from a survivor, by salvage, with new revisions, and after a wrong clock.
 
 use crate::SMALL;
 use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
@@ -6,6 +6,7 @@ use skink_tests::server::{Ended, run};
 use skink_tests::{Cluster, Server, Watchdog, binary, tools};
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
@@ -145,6 +146,104 @@ fn corrupt_wal_requires_accept_data_loss() {
         assert_eq!(restored.wire().say("DBSIZE"), ":2\\r\\n");
         let _ = fs::remove_dir_all(server.data().join("outline"));
     }
+}
+
+/// Flips a bit of `text` in the segment file that holds it, to which the checkpoints have hard links.
+fn flip_bit(data: &Path, text: &str) {
+    let find = |path: PathBuf| {
+        let at = fs::read(&path).unwrap().windows(text.len()).position(|window| window == text.as_bytes())?;
+        Some((path, at as u64))
+    };
+    let (path, at) = entries(&data.join("segments")).into_iter().find_map(find).unwrap();
+    fs::File::options().write(true).open(path).unwrap().write_all_at(&[text.as_bytes()[0] ^ 1], at).unwrap();
+}
+
+/// Returns the verdict, the database and the name of each key in the list that a report names.
+fn listed(report: &str) -> Vec<String> {
+    let list = fs::read_to_string(field(report, "complete list")).unwrap();
+    let keys = list.lines().filter(|line| !line.starts_with('#'));
+    keys.map(|line| line.rsplit_once('\t').unwrap().0.replace('\t', " ")).collect()
+}
+
+#[test]
+fn each_of_three_corrupt_replicas_can_be_salvaged() {
+    let _watchdog = Watchdog::minutes(5, "each_of_three_corrupt_replicas_can_be_salvaged");
+    let folder = tempfile::tempdir().unwrap();
+    let mut old = Cluster::start(SMALL);
+    let mut wire = old.wire(old.leader());
+    for number in 0..10 {
+        assert_eq!(wire.insist_on(&format!("SET k{number} value-of-k{number}")), "+OK\\r\\n");
+    }
+    // No older checkpoint has a log that could write the values again.
+    for _ in 0..2 {
+        wire.insist_on("INCR n");
+        for replica in REPLICAS {
+            old.wire(replica).insist_on("GET n");
+            old.checkpoint(replica);
+        }
+    }
+    old.kill9_all();
+    for replica in REPLICAS {
+        let (source, new) = (old.server(replica).data(), folder.path().join(format!("salvaged-{replica}")));
+        flip_bit(source, &format!("value-of-k{replica}"));
+        let before = snapshot(source);
+        assert_refused(source, &new, &[FORCE], "--accept-data-loss");
+        let report = restore(source, &new, &[FORCE, "--accept-data-loss"]);
+        assert_eq!(listed(&report), [format!("lost 0 \"k{replica}\"")], "{report}");
+        assert!(field(&report, "keys") == "10" && report.contains("WITH DATA LOSS"), "{report}");
+        assert!(snapshot(source) == before, "the source was modified");
+    }
+    let cluster = cluster_from(&folder.path().join("salvaged-1"));
+    assert_eq!(cluster.wire(2).insist_on("EXISTS k0 k1 k2 k3"), ":3\\r\\n");
+    cluster.finish();
+}
+
+#[test]
+fn standalone_server_names_and_survives_a_salvage() {
+    let _watchdog = Watchdog::minutes(5, "standalone_server_names_and_survives_a_salvage");
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(SMALL);
+    let mut wire = server.wire();
+    let elements: Vec<String> = (0..500).map(|number| format!("element-{number}")).collect();
+    assert_eq!(integer(&wire.say(&format!("RPUSH queue {}", elements.join(" ")))), 500);
+    assert_eq!(wire.call(&[b"SET", b"binary\n\xff", b"value-of-binary"]), b"+OK\r\n");
+    for command in ["MSET intact 1 appended value-of-appended replaced value-of-replaced", "SAVE", "SET n 1", "SAVE"] {
+        assert_eq!(wire.say(command), "+OK\\r\\n");
+    }
+    for command in ["APPEND appended +", "SET replaced new"] {
+        assert!(!wire.say(command).starts_with('-'));
+    }
+    flip_bit(server.data(), "value-of-binary");
+    let reply = String::from_utf8(wire.call(&[b"GET", b"binary\n\xff"])).unwrap();
+    assert!(reply.starts_with("-DAMAGED ") && reply.contains("--accept-data-loss"), "{reply}");
+    server.kill9();
+    for text in ["element-250", "value-of-appended", "value-of-replaced"] {
+        flip_bit(server.data(), text);
+    }
+    let (source, new) = (server.data().to_path_buf(), folder.path().join("new"));
+    let verified = run(["verify", source.to_str().unwrap()]);
+    assert!(verified.code == Some(1) && verified.text.contains("--accept-data-loss"), "{}", verified.text);
+    let stopped = match server.try_restart() {
+        Ok(()) => (server.wait_for_end(), server.log()).1,
+        Err(refusal) => refusal.text,
+    };
+    assert!(stopped.contains("restore a backup") && stopped.contains("--accept-data-loss"), "{stopped}");
+
+    let report = restore(&source, &new, &["--accept-data-loss"]);
+    println!("{report}");
+    let mut keys = listed(&report);
+    keys.sort();
+    assert_eq!(keys, ["doubtful 0 \"appended\"", r#"lost 0 "binary\n\xff""#, "lost 0 \"queue\""], "{report}");
+    assert_eq!([field(&report, "dropped keys"), field(&report, "doubtful keys")], ["2", "1"]);
+    let salvaged = Server::on(&new, &[]);
+    assert_eq!(salvaged.wire().say("EXISTS intact n appended replaced queue"), ":4\\r\\n");
+    assert_eq!(salvaged.wire().say("GET replaced"), "$3\\r\\nnew\\r\\n");
+    salvaged.assert_verifies();
+
+    // A checkpoint alone, like a backup, has no later writes.
+    let (checkpoint, other) = (newest_checkpoint(&source), folder.path().join("other"));
+    assert_refused(&checkpoint, &other, &[], "--accept-data-loss");
+    assert_eq!(listed(&restore(&checkpoint, &other, &["--accept-data-loss"])).len(), 4);
 }
 
 #[test]

@@ -6,14 +6,15 @@ use crate::node::FastForward;
 use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
 use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, Target, restore};
 use crate::types::header::{BatchId, Header};
-use skink_engine::command::{ClusterVersion, Command, Put, PutMode};
+use skink_engine::command::{ClusterVersion, Command, Context, Put, PutMode};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
+use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
-use skink_engine::env::{Environment, sim};
+use skink_engine::env::{DiskFile, Environment, Open, sim};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{FrameKind, LogWriter};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const SOURCE: &str = "/survivor";
@@ -99,6 +100,38 @@ impl Fixture {
         self.writer.flush().unwrap();
     }
 
+    /// Executes and logs a batch that sets the only key.
+    fn commit(&mut self, instance: u64, value: &'static str, decided: u64) {
+        let entry = self.set(instance, value);
+        self.write(frame(instance - 1, vec![entry], decided));
+        let context = Context { revision: at(instance).revision(0), now_ms: instance, max_value_len: 1024 };
+        self.engine.store().execute(&Put::new(PutMode::Upsert, "key", value).into(), context).unwrap();
+    }
+
+    /// Returns the folder of a new checkpoint.
+    fn checkpoint(&self, instance: u64) -> PathBuf {
+        let proxies = vec![ProxyPosition { proxy: 1, incarnation: 1, sequence: instance }];
+        let cut = self.engine.checkpoints().cut(at(instance), instance, self.writer.end(), proxies, Vec::new());
+        self.engine.checkpoint(&cut, false).unwrap();
+        Manifest::folder(&self.engine.directory().checkpoints(), at(instance))
+    }
+
+    /// Returns the first file in `folder` that holds `text`, and its offset there.
+    fn find(&self, folder: &Path, text: &str) -> (Arc<dyn DiskFile>, u64) {
+        let disk = &self.environment.disk;
+        let find = |name: String| {
+            let bytes = disk.read(&folder.join(&name), u64::MAX).unwrap();
+            let offset = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
+            Some((disk.open(&folder.join(name), Open::ReadWrite).unwrap(), offset as u64))
+        };
+        disk.list(folder).unwrap().into_iter().find_map(find).unwrap()
+    }
+
+    fn corrupt(&self, folder: &Path, text: &str) {
+        let (file, offset) = self.find(folder, text);
+        file.write_all_at(b"?", offset).unwrap();
+    }
+
     /// Returns the report and the key's value.
     fn restore(&self, scope: Scope) -> Result<(Report, String), Error> {
         let (source, target) = (Path::new(SOURCE), Path::new(TARGET));
@@ -162,7 +195,7 @@ fn decided_entry_without_payload_is_a_gap() {
     survivor.payloads.remove(1);
     survivor.write(frame(0, entries.into(), 3));
     assert!(matches!(survivor.refusal(), LossCause::Gap));
-    assert_eq!(survivor.restore(Scope::LogUpToGap).unwrap().1, "kept");
+    assert_eq!(survivor.restore(Scope::Salvage).unwrap().1, "kept");
 }
 
 #[test]
@@ -179,9 +212,52 @@ fn unfinished_handoff_keeps_only_earlier_entries() {
             survivor.write(OrderingFrame { base: at(50), ..frame(50, vec![after], 50) });
         }
         assert!(matches!(survivor.refusal(), LossCause::UnfinishedHandoff));
-        let (report, value) = survivor.restore(Scope::LogUpToGap).unwrap();
+        let (report, value) = survivor.restore(Scope::Salvage).unwrap();
         let (loss, last_known) = (report.replay.unwrap().loss.unwrap(), 50 + u64::from(has_logged_the_fast_forward));
         assert_eq!((value.as_str(), loss.last_kept, loss.last_known), ("before", at(1), at(last_known)));
         assert_eq!(report.restored.instance, at(last_known + REVISION_STEP));
     }
+}
+
+#[test]
+fn salvage_replays_from_an_older_checkpoint_only_if_the_log_is_certain() {
+    for (decided, value, checkpoint, lost) in [(2, "second", 1, 0), (1, "", 2, 1)] {
+        let mut survivor = Fixture::new();
+        survivor.commit(1, "first", 1);
+        survivor.checkpoint(1);
+        survivor.commit(2, "second", decided);
+        survivor.corrupt(&survivor.checkpoint(2), "second");
+        let refusal = survivor.restore(Scope::WholeLog).unwrap_err().to_string();
+        assert!(refusal.contains(".seg is damaged") && refusal.contains("--accept-data-loss"), "{refusal}");
+        let (report, found) = survivor.restore(Scope::Salvage).unwrap();
+        assert_eq!((found.as_str(), report.checkpoint, report.restored.salvage.lost), (value, at(checkpoint), lost));
+        assert!(report.replay.unwrap().loss.is_none());
+    }
+}
+
+#[test]
+fn salvage_starts_before_an_unreadable_manifest() {
+    let mut survivor = Fixture::new();
+    survivor.commit(1, "first", 1);
+    let older = survivor.checkpoint(1);
+    survivor.commit(2, "second", 2);
+    survivor.corrupt(&survivor.checkpoint(2), "SKINKMAN");
+    survivor.corrupt(&older, "first");
+    let (report, value) = survivor.restore(Scope::Salvage).unwrap();
+    assert_eq!((value.as_str(), report.checkpoint), ("second", at(1)));
+    // The log has overwritten the lost value.
+    assert_eq!((report.restored.salvage.damage.len(), report.restored.salvage.list), (1, None));
+}
+
+#[test]
+fn salvage_keeps_the_start_of_a_truncated_wal_file() {
+    let mut survivor = Fixture::new();
+    for (instance, value) in [(1, "first"), (2, "second"), (3, "third")] {
+        survivor.commit(instance, value, instance);
+    }
+    let (file, offset) = survivor.find(&survivor.engine.directory().log(), "third");
+    file.truncate(offset).unwrap();
+    assert!(matches!(survivor.refusal(), LossCause::Corruption(_)));
+    let (report, value) = survivor.restore(Scope::Salvage).unwrap();
+    assert_eq!((value.as_str(), report.replay.unwrap().loss.unwrap().last_kept), ("second", at(2)));
 }

@@ -1,6 +1,6 @@
 //! The report and the warnings that `skink restore` prints.
 
-use super::point;
+use super::{point, salvage};
 use crate::commands::verify::bytes;
 use crate::config::cli::RestoreArguments;
 use crate::process::ownership;
@@ -14,13 +14,14 @@ use time::OffsetDateTime;
 /// Integers from here on are not exact in a double, which is what JavaScript and Lua clients hold them in.
 const INEXACT_FROM: u64 = 1 << 53;
 
-type Line = (&'static str, String);
+pub(super) type Line = (&'static str, String);
 
 /// Formats the report: what was restored, and the next steps.
 pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report, elapsed: Duration) -> String {
     let (source, data, restored) = (source.display(), arguments.data.display(), &report.restored);
     let mut lines = vec![("checkpoint", format!("instance {}", report.checkpoint))];
-    lines.extend(report.replay.iter().flat_map(replay_lines));
+    lines.extend(report.replay.iter().flat_map(|replay| replay_lines(replay, restored.salvage.list.is_some())));
+    lines.extend(salvage::lines(&restored.salvage));
     lines.extend(report.point.iter().flat_map(point::lines));
     lines.extend(report.clock_reset.iter().flat_map(clock_lines));
     let revisions = match report.revision_steps {
@@ -34,13 +35,15 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         ("continues after instance", restored.instance.to_string()),
     ]);
     lines.extend(ownership::describe(&arguments.data).map(|owner| ("owner", owner)));
+    let has_lost_writes = report.replay.as_ref().is_some_and(|replay| replay.loss.is_some());
     let result = match restored.corrupt_images.len() {
         _ if arguments.on_demand => {
             "ready for skink serve, which copies the segments; keep the backup until then".into()
         }
-        _ if report.replay.as_ref().is_some_and(|replay| replay.loss.is_some()) => {
+        _ if has_lost_writes || restored.salvage.list.is_some() => {
             "restored WITH DATA LOSS; ready for skink serve".to_string()
         }
+        _ if !restored.salvage.damage.is_empty() => "complete despite the corruption; ready for skink serve".into(),
         0 => "all checksums verified; ready for skink serve".to_string(),
         images => format!("complete, without {images} damaged image(s); ready for skink serve"),
     };
@@ -50,7 +53,8 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
     for (name, value) in lines {
         let _ = writeln!(text, "  {name:<30} {value}");
     }
-    if report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
+    text += &salvage::advice(&restored.salvage);
+    if arguments.accept_data_loss || report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
         let _ = writeln!(
             text,
             "For a cluster, restore every other replica from this directory (or from a copy of all of it) \
@@ -60,19 +64,21 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
     text
 }
 
-fn replay_lines(replay: &ReplayReport) -> Vec<Line> {
+fn replay_lines(replay: &ReplayReport, has_lost_keys: bool) -> Vec<Line> {
     let ReplayReport { last_kept, batches, commands, undecided, duplicates, .. } = replay;
+    let exception = if has_lost_keys { ", except as listed below" } else { "" };
     let mut lines = vec![
         ("replayed from the log", format!("{batches} batches with {commands} commands")),
         ("  not known to be decided", undecided.to_string()),
         ("  duplicates skipped", duplicates.to_string()),
-        ("kept", format!("everything up to instance {last_kept}")),
+        ("kept", format!("everything up to instance {last_kept}{exception}")),
     ];
     if replay.has_torn_tail {
         lines.push(("torn last write", "left out; this replica never acknowledged it".into()));
     }
     let lost = match &replay.loss {
         Some(loss) => loss.to_string(),
+        None if has_lost_keys => "nothing from the log".into(),
         None => "nothing that this replica had accepted".into(),
     };
     lines.push(("lost", lost));
@@ -108,6 +114,7 @@ fn clock_lines(reset: &ClockResetReport) -> Vec<Line> {
 /// Returns the warnings that the operator should see before starting a server on the result.
 pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u64) -> Vec<String> {
     let mut warnings = Vec::new();
+    warnings.extend(salvage::warnings(&report.restored.salvage));
     for damage in &report.restored.corrupt_images {
         warnings.push(format!(
             "{damage}; the index image was skipped and no data is lost: the index is rebuilt when needed"

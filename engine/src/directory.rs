@@ -5,7 +5,7 @@
 //! HOLDS         which checkpoints are held for an external copy, and until when
 //! LABEL         opaque data of the replication layer
 //! LOCK          held by the process that has the directory open
-//! catalog/      small durable metadata, and the WAL's watermark
+//! catalog/      small durable metadata, the WAL's watermark, and old files that were set aside
 //! segments/     segment files
 //! images/       index images built by the running process
 //! checkpoints/  one folder each, named by instance
@@ -25,6 +25,7 @@ pub mod manifest;
 pub(crate) mod names;
 mod open;
 pub mod redis_files;
+mod set_aside;
 
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 

@@ -74,12 +74,12 @@ use crate::node::scripts::Scripts;
 use crate::parallelizer::driver::ParallelExecutor;
 use crate::paxos::{CheckpointMetadata, Configuration, Event, MembershipChange, ReplicaId, SessionNumber};
 use crate::recovery::{Recovery, install_all_segments};
+use crate::repair_log::RepairKind;
 use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Action, ClusterVersion, Command, EventClass, KeyspaceCommand};
-use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
 use skink_engine::key::{KeyBuf, SegmentId};
@@ -124,7 +124,7 @@ impl Node {
         rollback_detection::check(&catalog, cx.id)?;
         check_not_diverged(&catalog)?;
         let (checkpoint, mut checkpoints) = (manifest.instance, Checkpoints::new(manifest));
-        let path = Manifest::path(&Manifest::folder(&cx.engine.directory().checkpoints(), checkpoint));
+        let path = cx.engine.directory().catalog();
         let fast_forward = FastForward::load(&catalog, checkpoint).map_err(|what| Fault::corrupt(&path, 0, what))?;
         let (progress, encoded) = match &fast_forward {
             Some((fast_forward, _)) => (fast_forward.progress(), &fast_forward.ordering),
@@ -767,6 +767,20 @@ impl Node {
     /// next start will repair the segment that it names.
     pub fn on_fatal(&mut self, fault: Fault) -> Fault {
         self.health.corruption.on_fatal(&self.core, fault)
+    }
+
+    /// Completes any [rebuild](crate::recovery::rebuild). Call this once the replica is [reliable](Node::is_reliable),
+    /// and then remove the old copies.
+    ///
+    /// # Errors
+    /// Fails on a full disk or an IO error.
+    pub fn finish_rebuild(&mut self) -> Result<(), Fault> {
+        let cx = &self.core.cx;
+        if self.repairs().unfinished().any(|repair| repair.kind == RepairKind::Replica) {
+            self.health.corruption.update_log(cx, |log| log.finish(RepairKind::Replica, cx.clock().now_ms()))?;
+            tracing::info!("rebuild complete: this replica has the cluster's state again, and votes");
+        }
+        Ok(())
     }
 
     /// Records that the scrubber has verified all segments in a row.

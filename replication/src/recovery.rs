@@ -12,6 +12,7 @@
 //! checkpoint is transferred (`checkpoint_transfer`).
 //!
 //! A damaged segment is repaired in every mode by a hand-off, in which it starts empty, or else by `segment_copy`.
+//! A replica whose WAL is corrupt starts over, with a [`rebuild`].
 
 mod checkpoint_transfer;
 mod classic;
@@ -20,6 +21,7 @@ mod handoff;
 pub(crate) mod learner;
 mod on_demand;
 pub(crate) mod phase;
+pub mod rebuild;
 mod report;
 mod segment_copy;
 pub(crate) mod speedy;

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
-const CATALOG_KEY: &str = "repairs";
+pub(crate) const CATALOG_KEY: &str = "repairs";
 const VERSION: u8 = 1;
 /// The number of repairs that are remembered.
 const MAX_REMEMBERED: usize = 32;

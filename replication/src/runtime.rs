@@ -29,6 +29,7 @@ mod members;
 mod notices;
 mod options;
 mod probe;
+mod rebuilding;
 mod recovery_tracker;
 mod request_clock;
 mod resources;
@@ -284,13 +285,32 @@ struct Opened {
 
 impl Replica {
     /// Opens the data directory and starts the replica. Returns before the WAL is replayed. A cluster member with an
-    /// empty directory blocks until it knows which cluster it belongs to.
+    /// empty directory blocks until it knows which cluster it belongs to, and one whose WAL is corrupt until it may
+    /// [rebuild](crate::recovery::rebuild) itself.
     ///
     /// # Errors
     /// The directory cannot be used.
     pub fn start(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
+        Self::start_reporting(environment, root, options, &mut || ())
+    }
+
+    /// Like [`Replica::start`], but calls `on_waiting` before each wait for the other replicas.
+    ///
+    /// # Errors
+    /// The directory cannot be used.
+    pub fn start_reporting(
+        environment: Environment,
+        root: &Path,
+        options: ReplicaOptions,
+        on_waiting: &mut dyn FnMut(),
+    ) -> Result<Replica, Fault> {
         let is_member = options.cluster.is_some();
-        Self::start_on(environment, root, options).map_err(|fault| advice::at_startup(fault, root, is_member))
+        if is_member && !joining::is_of_a_cluster(&environment, root) {
+            on_waiting();
+        }
+        let start = || Self::start_on(environment.clone(), root, options.clone());
+        rebuilding::start_or_rebuild(&environment, root, &options, on_waiting, start)
+            .map_err(|fault| advice::at_startup(fault, root, is_member))
     }
 
     fn start_on(environment: Environment, root: &Path, options: ReplicaOptions) -> Result<Replica, Fault> {
@@ -400,11 +420,6 @@ impl Replica {
             result
         })?;
         Ok(Replica { shared, thread: Mutex::new(Some(thread)), standalone })
-    }
-
-    /// Returns whether starting on this data directory blocks until the other replicas are reachable.
-    pub fn waits_for_others(environment: &Environment, root: &Path, options: &ReplicaOptions) -> bool {
-        options.cluster.is_some() && !joining::is_of_a_cluster(environment, root)
     }
 
     /// Returns the storage engine.

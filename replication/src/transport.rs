@@ -154,6 +154,11 @@ impl Transport {
         self.host.blob = blob;
     }
 
+    /// Sets whether later discoveries report this replica as one that a peer's rebuild can rely on. At first it is not.
+    pub fn set_reliable(&mut self, is_reliable: bool) {
+        self.host.is_reliable = is_reliable;
+    }
+
     /// Dials a peer once to exchange announcements, unless an exchange is already in progress. The result is a
     /// `Discovered` event, or `Warning` if the failure is new. Does nothing for a peer without an address.
     pub fn discover(&mut self, peer: ReplicaId) {

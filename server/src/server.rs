@@ -152,8 +152,8 @@ pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
     start_reporting(config, || {})
 }
 
-/// Like [`start`], but calls `on_waiting` before a replica that has no cluster yet waits, without a time limit, for
-/// the other members. The client port is then open, and answers with errors.
+/// Like [`start`], but calls `on_waiting` before a replica that has no cluster yet, or must rebuild itself, waits
+/// without a time limit for the other members. The client port is then open, and answers with errors.
 ///
 /// # Errors
 /// The address or the data directory cannot be used.
@@ -191,14 +191,17 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
     check_server_memory(&config)?;
     let format = Directory::at(&config.data).read_format(&environment);
     connection_capacity(&config, format.map_or(config.engine.segments, |format| format.shape.segments).into())?;
-    let may_wait = Replica::waits_for_others(&environment, &config.data, &replica_options);
-    let bootstrap_listeners = listeners.iter().filter(|_| may_wait).map(|it| BootstrapListener::open(&it.socket));
-    let bootstrap_listeners = bootstrap_listeners.collect::<io::Result<Vec<_>>>().map_err(StartError::Thread)?;
-    if may_wait {
-        on_waiting();
+    let mut bootstrap_listeners = None;
+    let replica = Replica::start_reporting(environment, &config.data, replica_options, &mut || {
+        if bootstrap_listeners.is_none() {
+            bootstrap_listeners =
+                Some(listeners.iter().map(|it| BootstrapListener::open(&it.socket)).collect::<Vec<_>>());
+            on_waiting();
+        }
+    });
+    for listener in bootstrap_listeners.into_iter().flatten() {
+        listener.map_err(StartError::Thread)?.close();
     }
-    let replica = Replica::start(environment, &config.data, replica_options);
-    bootstrap_listeners.into_iter().for_each(BootstrapListener::close);
     let mut replica = replica?;
     let request_clock = replica.request_clock();
     let replica = Arc::new(replica);

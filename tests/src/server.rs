@@ -246,10 +246,18 @@ impl Server {
     /// # Panics
     /// Panics if the server is still running.
     pub fn kill9_while_starting(&mut self, after: Duration) {
-        assert!(!self.is_alive(), "the server still runs");
-        self.child = process(self.release, self.cgroup.as_ref(), &self.data, &self.log, &self.options);
+        self.restart_without_waiting();
         std::thread::sleep(after);
         self.kill9();
+    }
+
+    /// Restarts an exited server, which may never get ready. Its address stays valid only if its options fix it.
+    ///
+    /// # Panics
+    /// Panics if the server is still running.
+    pub fn restart_without_waiting(&mut self) {
+        assert!(!self.is_alive(), "the server still runs");
+        self.child = process(self.release, self.cgroup.as_ref(), &self.data, &self.log, &self.options);
     }
 
     /// Returns a numeric `INFO` field.

@@ -61,10 +61,22 @@ impl Catalog {
         self.put_all([(name, value)])
     }
 
+    /// Durably removes all entries except the one called `name`.
+    ///
+    /// # Errors
+    /// Fails on an IO error, leaving the catalog unchanged.
+    pub fn keep_only(&self, name: &str) -> Result<(), Fault> {
+        self.change(|facts| facts.retain(|other, _| other == name))
+    }
+
     fn put_all<'f>(&self, news: impl IntoIterator<Item = (&'f str, &'f [u8])>) -> Result<(), Fault> {
+        self.change(|facts| facts.extend(news.into_iter().map(|(name, value)| (name.to_string(), value.to_vec()))))
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Facts)) -> Result<(), Fault> {
         let mut facts = self.facts.lock();
         let mut changed = facts.clone();
-        changed.extend(news.into_iter().map(|(name, value)| (name.to_string(), value.to_vec())));
+        change(&mut changed);
         files::write_atomically(self.environment.disk.as_ref(), &self.path, &page::encode(MAGIC, &changed))?;
         *facts = changed;
         Ok(())

@@ -17,7 +17,8 @@ pub(crate) const NAME: &str = "LABEL";
 /// The maximum size of the label file, in bytes.
 const MAX_LEN: u64 = 64 << 10;
 
-fn path_in(root: &Path) -> PathBuf {
+/// Returns the path of a directory's label.
+pub fn path_in(root: &Path) -> PathBuf {
     root.join(NAME)
 }
 

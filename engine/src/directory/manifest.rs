@@ -20,7 +20,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"SKINKMAN";
-pub(crate) const NAME: &str = "MANIFEST";
+/// The name of the file in a checkpoint's folder.
+pub const NAME: &str = "MANIFEST";
 /// The manifest's temporary name while it is being written.
 pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 /// The maximum manifest size, in bytes. It is enough for 65,536 segments and as many proxies.

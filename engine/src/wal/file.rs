@@ -444,9 +444,14 @@ impl LogFiles {
             && self.spares().is_ok_and(|spares| spares.is_empty())
     }
 
+    /// Returns the start of the file that the writer has reached.
+    pub(super) fn active(&self) -> Option<LogPosition> {
+        self.shared.lock().newest
+    }
+
     /// Returns whether any file precedes the active one.
     pub fn has_old(&self) -> bool {
-        let newest = self.shared.lock().newest;
+        let newest = self.active();
         self.list().is_ok_and(|files| files.first().copied() < newest)
     }
 }

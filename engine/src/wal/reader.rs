@@ -138,6 +138,20 @@ impl LogFiles {
         Ok(open)
     }
 
+    /// Checks that the file that this process writes is still in place, with its header and its length. Writes succeed
+    /// even if it is not, although no restart would find them.
+    ///
+    /// # Errors
+    /// Corruption, or disk errors.
+    pub fn check_active_file(&self) -> Result<(), Fault> {
+        let Some(first) = self.active() else { return Ok(()) };
+        match self.open_whole(first) {
+            // The writer has moved on, and a checkpoint may have dropped the file.
+            Err(_) if self.active() != Some(first) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
     /// Returns a `map_err` closure. The path is built lazily, because that takes longer than reading a head.
     fn unreadable(&self, open: &OpenFile) -> impl FnOnce(std::io::Error) -> Fault {
         move |error| Fault::io("reading", &self.path_of(open.first))(error)

@@ -65,7 +65,7 @@ impl Node {
     }
 
     /// Returns the incarnations of the members' disks. This replica's own is included only after its barrier.
-    pub(crate) fn known_incarnations(&self) -> Vec<(ReplicaId, u64)> {
+    pub fn known_incarnations(&self) -> Vec<(ReplicaId, u64)> {
         self.core.ordering.known_incarnations()
     }
 
@@ -133,6 +133,12 @@ impl Node {
     /// replica may lose its disk while all others are ready.
     pub fn is_ready(&self) -> bool {
         self.health.is_ready(&self.core, &self.recovery, &self.checkpoints) && !self.is_state_disputed()
+    }
+
+    /// Returns whether a peer may give up its files on the strength of this replica: it is ready, in contact with a
+    /// quorum, and knows of no corruption.
+    pub fn is_reliable(&self) -> bool {
+        self.is_ready() && self.is_serving() && !self.lacks_quorum() && self.corruption().is_none()
     }
 
     /// Returns whether so many members have new disks that the others can never form a quorum.

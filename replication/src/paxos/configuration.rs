@@ -190,6 +190,11 @@ impl Configuration {
         self.members.len() / 2 + 1
     }
 
+    /// Returns whether the others form a quorum if one member loses its votes.
+    pub fn can_spare_a_member(&self) -> bool {
+        self.members().len() > self.majority()
+    }
+
     /// Returns the last instance of a log of length `len`.
     pub(super) fn instance(&self, len: usize) -> Instance {
         match self.start.get().checked_add(len as u64).and_then(Instance::new) {

@@ -29,14 +29,13 @@ pub(super) fn for_corruption(fault: Fault, root: &Path, is_member: bool) -> Faul
         return fault;
     } else if is_member {
         REBUILD_BY_HAND.into()
-    } else if *path == directory.format() {
+    } else if *path == directory.format() || path.starts_with(directory.checkpoints()) && !fault.is_salvageable() {
         "restore a backup".into()
     } else if path.starts_with(directory.catalog()) {
         "unless this directory belongs to a member of a cluster, delete that file".into()
     } else {
         format!(
-            "restore a backup, or keep what is intact with `skink restore {} --data NEW --force-new-cluster \
-             --accept-data-loss`",
+            "restore a backup, or keep what is intact with `skink restore {} --data NEW --accept-data-loss`",
             root.display()
         )
     };

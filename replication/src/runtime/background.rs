@@ -56,6 +56,8 @@ pub(crate) enum BackgroundJob {
     LastCheckpoint(Cut),
     CheckIncoming(Box<Incoming>),
     RemoveIncoming(Box<CheckedIncoming>),
+    /// Removes any files that a rebuild has set aside.
+    RemoveOldCopies,
 }
 
 struct State {
@@ -210,6 +212,11 @@ impl Worker {
                 }
                 Some(BackgroundJob::RemoveIncoming(checked)) => {
                     let _ = self.shared.push(Job::IncomingChecked(Err(checked.discard())));
+                }
+                Some(BackgroundJob::RemoveOldCopies) => {
+                    if let Err(fault) = engine.directory().remove_old_copies(engine.environment()) {
+                        tracing::warn!(%fault, "cannot remove the files from before this replica's rebuild");
+                    }
                 }
                 Some(BackgroundJob::Checkpoint { cut, mut replies, turn }) => {
                     self.await_turn(turn)?;

@@ -27,6 +27,7 @@ use crate::core::options::{
 };
 use crate::node::{Node, Output, ReadyReads, Step};
 use crate::paxos::{self, Leadership, ReplicaId, SessionNumber, Ticks};
+use crate::recovery::rebuild;
 use crate::transport::{Channel, TransportEvent};
 use crate::types::alarm::Alarm;
 use crate::types::wire::{WireVersion, WireVersions};
@@ -173,7 +174,8 @@ impl Runner {
         result
             .and(background.map_err(|fault| self.node.on_fatal(fault)))
             .and(log_preparation)
-            .and(self.watermark.join())?;
+            .and(self.watermark.join())
+            .map_err(|fault| rebuild::after_fault(&self.shared.engine, self.node.configuration(), fault))?;
         if self.node.wants_restart() {
             Err(Fault::StartAgain("a damaged segment needs a repair".into()))
         } else {
@@ -300,6 +302,7 @@ impl Runner {
             self.disconnect_if_stalled();
             self.poll_links();
             self.tick_roster();
+            self.publish_reliability()?;
         }
         self.shared.clock.follow(self.node.time_source());
         Ok(())

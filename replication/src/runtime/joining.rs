@@ -9,9 +9,11 @@ use crate::constants::sizes::MAX_CLUSTERED_VALUE_LEN;
 use crate::log_reader::accepted_log::newest_usable_checkpoint;
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
+use crate::recovery::rebuild::was_member;
 use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
 use crate::types::wire::WireVersions;
 use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6};
+use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Stage};
@@ -275,6 +277,9 @@ fn read_label(
     let shown = root.display();
     let is_made = Directory::at(root).has_format(environment)?;
     let Some(bytes) = label::read(environment, root)? else {
+        if is_made && was_member(&Catalog::read_only(environment, &Directory::at(root).catalog())?)? {
+            return Err(Fault::corrupt(&label::path_in(root), 0, "the file is missing"));
+        }
         let restored = is_made.then(|| restored_in(environment, root)).transpose()?;
         let disk = (environment.random)();
         let label = Label {
@@ -362,7 +367,7 @@ fn form(
         transport.poll(ASK_STEP, &mut events).map_err(transport_fault)?;
         for event in events.drain(..) {
             match event {
-                TransportEvent::Discovered { peer, blob, is_outgoing, version, offered } => {
+                TransportEvent::Discovered { peer, blob, is_outgoing, version, offered, .. } => {
                     if cluster.peers.contains_key(&peer)
                         && let Ok(supported) = ClusterVersion::try_from(u16::from(version.get()))
                     {
@@ -373,7 +378,11 @@ fn form(
                         transport.set_discovery(announcement.encode());
                     }
                     answered.insert(peer);
-                    let heard = Announcement::decode(&blob).and_then(|theirs| {
+                    let theirs = match blob.is_empty() {
+                        true => Err(format!("replica {peer} is damaged, and waits to rebuild itself: see its log")),
+                        false => Announcement::decode(&blob),
+                    };
+                    let heard = theirs.and_then(|theirs| {
                         check_finalized(peer, &theirs, offered)?;
                         formation.heard(peer, &theirs)
                     });

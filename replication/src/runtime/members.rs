@@ -36,12 +36,22 @@ pub(super) struct Roster {
     asked: Instant,
     /// An addition that is waiting for the probe of the new replica.
     addition: Option<(Probe, MembershipChange, ChangeReply)>,
+    /// Whether this process has been reliable, which completes a rebuild.
+    pub(super) was_reliable: bool,
 }
 
 impl Roster {
     pub(super) fn new(cluster_identity: ClusterIdentity) -> Roster {
         let ClusterIdentity { announcement, label, .. } = cluster_identity;
-        Roster { announcement, label, told: None, farewell: None, asked: Instant::now(), addition: None }
+        Roster {
+            announcement,
+            label,
+            told: None,
+            farewell: None,
+            asked: Instant::now(),
+            addition: None,
+            was_reliable: false,
+        }
     }
 }
 

@@ -33,6 +33,8 @@ impl Drop for StartupConnector {
         self.is_over.store(true, Ordering::Release);
         // If the wake-up fails, the thread exits after its poll times out.
         let _ = self.waker.wake();
+        // A rebuild listens on the same address.
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The thread that records the WAL's watermark, by which startup recognizes a WAL that has lost its end.
 //!
-//! It has no other work, because any delay widens the window in which such a loss goes unnoticed.
+//! In a cluster, it also notices a WAL file that is deleted or truncated while it is written. It has no other work,
+//! because any delay widens the window in which such a loss goes unnoticed.
 
 use crate::runtime::Shared;
 use crate::thread::spawn;
@@ -40,14 +41,18 @@ impl WatermarkThread {
 }
 
 fn run(shared: &Shared) -> Result<(), Fault> {
-    let mut writer = WatermarkWriter::new(Arc::clone(shared.engine.log_files()));
+    let files = shared.engine.log_files();
+    let mut writer = WatermarkWriter::new(Arc::clone(files));
     let (mut pause, mut is_failing) = (INTERVAL, false);
     loop {
         std::thread::park_timeout(pause);
         let (is_last, began) = (shared.must_stop.load(Ordering::Acquire), Instant::now());
-        match writer.advance() {
-            Ok(_) => is_failing = false,
-            Err(fault @ Fault::Io { is_sync: true, .. }) => return Err(fault),
+        // Without peers to rebuild from, it is better to go on: the next checkpoint may make the file obsolete.
+        let can_rebuild = || shared.cluster_status.lock().current().replicas.len() > 2;
+        let check = |is_raised| if is_raised && can_rebuild() { files.check_active_file() } else { Ok(()) };
+        match writer.advance().and_then(check) {
+            Ok(()) => is_failing = false,
+            Err(fault @ (Fault::Io { is_sync: true, .. } | Fault::Corrupt { .. })) => return Err(fault),
             // Nothing relies on a watermark that was not recorded.
             Err(_) if is_failing => {}
             Err(fault) => {

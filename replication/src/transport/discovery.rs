@@ -1,7 +1,7 @@
 //! Discovery: two replicas exchange announcements, before or alongside their session.
 //!
 //! The connection is authenticated like any other. Each end then sends one frame with its announcement, and the
-//! connection closes.
+//! connection closes. From wire version 8, one more byte in that frame says whether the sender is reliable.
 
 use super::dial::{Dial, DialError};
 use super::event::TransportEvent;
@@ -12,6 +12,7 @@ use super::resolve::RoundRobin;
 use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::types::wire::{WireVersion, WireVersions};
+use skink_engine::command::ClusterVersion;
 use std::time::Instant;
 
 /// Maximum length of an announcement, in bytes.
@@ -38,8 +39,9 @@ impl Exchange {
         host: &Host,
         now: Instant,
     ) -> Exchange {
-        stream.set_max_body_len(MAX_BLOB_LEN);
-        stream.push(&[&host.blob]);
+        let suffix: &[u8] = if version.supports(ClusterVersion::V8) { &[host.is_reliable.into()] } else { &[] };
+        stream.set_max_body_len(MAX_BLOB_LEN + suffix.len());
+        stream.push(&[&host.blob, suffix]);
         let deadline = now + host.options.handshake_deadline;
         Exchange { peer, version, offered, stream, deadline, is_told: false, is_outgoing: false }
     }
@@ -60,11 +62,13 @@ impl Exchange {
     pub(super) fn progress(&mut self, host: &mut Host, now: Instant) -> Result<bool, DialError> {
         self.stream.flush(usize::MAX)?;
         if !self.is_told
-            && let Some(blob) = self.stream.receive_one(&mut host.scratch)?
+            && let Some(mut blob) = self.stream.receive_one(&mut host.scratch)?
         {
             self.is_told = true;
             let Exchange { peer, is_outgoing, version, offered, .. } = *self;
-            host.events.push(TransportEvent::Discovered { peer, blob, is_outgoing, version, offered });
+            let is_reliable =
+                version.supports(ClusterVersion::V8).then(|| blob.split_off(blob.len().saturating_sub(1)) == [1][..]);
+            host.events.push(TransportEvent::Discovered { peer, blob, is_reliable, is_outgoing, version, offered });
         }
         let is_over = self.is_told && self.stream.backlog() == 0;
         if !is_over && now >= self.deadline { Err(DialError::Late) } else { Ok(is_over) }

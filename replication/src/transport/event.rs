@@ -58,6 +58,8 @@ pub enum TransportEvent {
         peer: ReplicaId,
         /// The encoded announcement.
         blob: Bytes,
+        /// What the peer has passed to [`set_reliable`](super::Transport::set_reliable); `None` before wire version 8.
+        is_reliable: Option<bool>,
         /// Whether this replica dialed the peer, which shows that its address for that peer is right.
         is_outgoing: bool,
         /// The newest wire version that both ends support.

@@ -38,6 +38,8 @@ pub(super) struct Host {
     pub(super) agreed: Option<Agreed>,
     /// The announcement sent during discovery.
     pub(super) blob: Vec<u8>,
+    /// Sent with the announcement.
+    pub(super) is_reliable: bool,
     pub(super) resolver: Resolver,
     /// Events to return from the next poll.
     pub(super) events: Vec<TransportEvent>,
@@ -54,6 +56,7 @@ impl Host {
             options,
             agreed: None,
             blob: Vec::new(),
+            is_reliable: false,
             resolver,
             events: Vec::new(),
             scratch: vec![0; SCRATCH_LEN].into(),

@@ -1,5 +1,5 @@
-//! The bootstrap listener. A replica with an empty data directory waits for the other cluster members before it can
-//! serve; clients that connect during that time get an error instead of hanging.
+//! The bootstrap listener. A replica with an empty or corrupt data directory waits for the other cluster members
+//! before it can serve; clients that connect during that time get an error instead of hanging.
 
 use crate::net::socket::HANDSHAKE;
 use parking_lot::{Condvar, Mutex};

@@ -72,9 +72,10 @@ fn read_all(server: &Server, state: &State) -> Option<Vec<String>> {
 }
 
 /// Repeats `read_all` until it finds no errors or a corruption error: a replica must not refuse reads forever.
-fn read_all_once_it_answers(server: &Server, state: &State) -> Option<Vec<String>> {
+fn read_all_once_it_answers(server: &mut Server, state: &State) -> Option<Vec<String>> {
     for _ in 0..300 {
-        let errors = read_all(server, state)?;
+        // It may be restarting within its process, to rebuild itself.
+        let errors = read_all(server, state).or_else(|| server.is_alive().then(|| vec!["no answer".into()]))?;
         if errors.is_empty() || errors.iter().any(|error| error.starts_with("-DAMAGED ")) {
             return Some(errors);
         }
@@ -100,7 +101,7 @@ fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, rou
             assert!(refusal.text.len() > 40, "it says why: {}", refusal.text);
             format!("refused: {}", refusal.text.lines().last().unwrap_or_default())
         }
-        Ok(()) => match read_all_once_it_answers(cluster.server(damaged), state) {
+        Ok(()) => match read_all_once_it_answers(cluster.server_mut(damaged), state) {
             Some(errors) if errors.is_empty() => "all answers were right".to_string(),
             // The replica stops, because the cluster can continue without it.
             Some(errors) => {

@@ -23,7 +23,7 @@ pub fn wait_until_back(cluster: &Cluster, replica: usize) {
 }
 
 /// Writes about `mb` MB of incompressible values.
-fn fill(wire: &mut Wire, round: u8, mb: usize) {
+pub fn fill(wire: &mut Wire, round: u8, mb: usize) {
     for number in 0..mb * 10 {
         let mut state = number as u64 + 1;
         let any_byte = |_| {

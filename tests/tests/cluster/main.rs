@@ -65,6 +65,8 @@ mod point_in_time;
 #[cfg(feature = "second-tier")]
 mod pubsub;
 #[cfg(feature = "second-tier")]
+mod rebuild;
+#[cfg(feature = "second-tier")]
 mod redelivery;
 #[cfg(feature = "second-tier")]
 mod restarts;

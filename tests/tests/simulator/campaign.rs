@@ -5,6 +5,7 @@ use crate::checkers::t4::{self, Trees};
 use crate::computing_commands::Kinds;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::Plan;
+use crate::rebuilds::Rebuilds;
 use crate::upgrade::Finalization;
 use crate::world::World;
 use skink_replication::node::Node;
@@ -51,6 +52,7 @@ pub struct Done {
     pub jobs: Jobs,
     pub finalization: Finalization,
     pub recoveries: Recoveries,
+    pub rebuilds: Rebuilds,
     /// The kinds of commands that were executed as a write or as part of one.
     pub computing_commands: Kinds,
     /// See [`crate::trace_hash`].
@@ -131,6 +133,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             doubts: world.clients.doubts,
             read_misses: world.clients.read_misses,
             computing_commands: Kinds::of(world.reference.steps().iter().flat_map(|step| &step.writes).map(|it| &it.0)),
+            rebuilds: world.machines.iter().fold(Rebuilds::default(), |sum, it| sum.plus(it.rebuilds)),
             trace_hash: world.trace_hash(),
             recoveries: world.machines.iter().fold(Recoveries::default(), |sum, it| sum.plus(it.recoveries)),
         };

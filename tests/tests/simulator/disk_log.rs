@@ -53,6 +53,8 @@ pub struct DiskLog {
     start: LogPosition,
     /// The position of the next write.
     end: LogPosition,
+    /// A position just after the start of the last ordering frame.
+    pub after_last_frame: LogPosition,
     /// All data before this position has been followed by another write.
     followed: LogPosition,
     /// The newest checkpoint, and the promise in its manifest.
@@ -102,6 +104,7 @@ impl DiskLog {
         let ordering = frames.iter().filter(|frame| frame.kind == FrameKind::Ordering).map(decode);
         let mut ordering: VecDeque<_> = ordering.collect::<Result<_, _>>().map_err(|error| format!("FRAME {error}"))?;
         while let Some((position, frame)) = ordering.pop_front() {
+            self.after_last_frame = position.plus(1);
             let later = ordering.iter().filter(|_| position < seen).filter_map(|(_, later)| later.suffix.as_ref());
             let stays = later.map(|suffix| suffix.after).min().unwrap_or(Instance::MAX);
             if source == Source::Log {

@@ -2,6 +2,7 @@
 
 use crate::plan::MS;
 use crate::process::Phase;
+use crate::rebuilds::Votes;
 use crate::world::{Next, World};
 use skink_engine::env::Disk;
 use skink_engine::env::sim::Faults;
@@ -40,6 +41,9 @@ impl World {
             return Ok(());
         }
         let machine = &self.machines[at];
+        if machine.votes == Votes::Damaged && matches!(fault, Fault::Corrupt { .. }) {
+            return self.rebuild_after(at, fault);
+        }
         let is_injected = match fault {
             Fault::Io { .. } => machine.is_faulty,
             // Startup fails on a full disk and is retried.
@@ -108,6 +112,7 @@ impl World {
     /// Returns whether this disk can be lost safely: all members are healthy and caught up.
     pub fn may_lose_disk(&self, at: usize) -> bool {
         if self.machines.iter().any(|machine| machine.is_corrupt)
+            || self.plan.damages_votes
             || self.needs_all_three()
             || self.plan.damages_segments
         {

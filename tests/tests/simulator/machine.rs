@@ -7,6 +7,7 @@ use crate::disk_log::{DiskLog, NO_PROMISE, Source};
 use crate::injected_bugs::{InjectedBug, UnsyncedDisk};
 use crate::plan::{MAX_FILE_LEN, Plan, replica};
 use crate::process::Process;
+use crate::rebuilds::{Rebuilds, Votes};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::sim::SimDisk;
@@ -83,6 +84,8 @@ pub struct Machine {
     pub recoveries: Recoveries,
     /// Whether the disk has lost synced writes.
     pub has_forgotten: bool,
+    pub votes: Votes,
+    pub rebuilds: Rebuilds,
 }
 
 impl Machine {
@@ -110,6 +113,8 @@ impl Machine {
             ignores_syncs_since: None,
             recoveries: Recoveries::default(),
             has_forgotten: false,
+            votes: Votes::Intact,
+            rebuilds: Rebuilds::default(),
         }
     }
 
@@ -134,6 +139,7 @@ impl Machine {
 
     /// Starts a process from the contents of the disk.
     pub fn start(&mut self, plan: &Plan) -> Result<(), StartError> {
+        self.read_identity(plan)?;
         let tail = [None, Some(2), Some(4), Some(8)][((plan.seed + self.life) % 4) as usize];
         let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
         engine.archive().set_retention(plan.retention);
@@ -142,27 +148,33 @@ impl Machine {
             engine.debt().set_unit(1 << 10);
         }
         let engine = Arc::new(engine);
-        let before = (self.log.promise, self.log.end());
+        let (before, last_frame) = ((self.log.promise, self.log.end()), self.log.after_last_frame);
         let facts = OrderingMetadata::decode(&opened.manifest.ordering).ok().flatten();
         let checkpoint = (engine.checkpoints().last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
         let start = engine.log_files().start()?;
+        let is_intact = !self.has_forgotten && self.votes != Votes::Damaged;
         // Scan the WAL itself, even if the engine started from its sidecar index.
-        let scan = wal::scan(engine.log_files(), opened.manifest.log_position, false)?;
-        if !self.has_forgotten {
-            check_wal_index(&scan, &opened.log).map_err(StartError::Wrong)?;
+        let scan = match wal::scan(engine.log_files(), opened.manifest.log_position, false) {
+            Err(Fault::Corrupt { .. }) if !is_intact => None,
+            scan => Some(scan?),
+        };
+        if let Some(scan) = scan.as_ref().filter(|_| is_intact) {
+            check_wal_index(scan, &opened.log).map_err(StartError::Wrong)?;
         }
-        if opened.log.end > scan.end {
+        if let Some(scan) = scan.filter(|scan| scan.end >= opened.log.end) {
+            self.log.read(&scan, start, checkpoint, Source::Log).map_err(StartError::Wrong)?;
+        } else {
             // The disk lost synced writes but kept their sidecar index. The Paxos state comes from that index, and the
             // WAL continues after it.
             let mut noted = opened.log.clone();
             noted.extend_back(engine.log_files(), opened.manifest.log_position)?;
             self.log.read(&noted, start, checkpoint, Source::WalIndex).map_err(StartError::Wrong)?;
-        } else {
-            self.log.read(&scan, start, checkpoint, Source::Log).map_err(StartError::Wrong)?;
         }
         self.checkpoint_changed(&engine)?;
         if !self.has_forgotten {
-            crate::checkers::o2::check_kept(before, &self.log).map_err(StartError::Wrong)?;
+            // Damage may take seals, but no frame.
+            let kept = if is_intact { before } else { (before.0, last_frame) };
+            crate::checkers::o2::check_kept(kept, &self.log).map_err(StartError::Wrong)?;
         }
         let mut node = Node::start(Arc::clone(&engine), opened, &self.membership(plan), plan.node_options(self.index))?;
         if let Some((kind, workers)) = plan.parallel_executor(self.index) {
@@ -197,7 +209,7 @@ impl Machine {
         assert!(self.process.is_none(), "a disk can only be replaced while its process is down");
         // Each removal of a replica lowers its effective incarnation by one, so compensate for that.
         self.incarnation += MAX_STARTS + 1 + configuration.as_ref().map_or(0, |it| u64::from(it.id()) - 1);
-        self.configuration = configuration;
+        (self.configuration, self.votes) = (configuration, Votes::Intact);
         (self.is_founder, self.is_corrupt, self.has_forgotten, self.ignores_syncs_since) = (false, false, false, None);
         let seed = plan.seed.wrapping_mul(37).wrapping_add((self.incarnation % MAX_STARTS) << 8 | self.index as u64);
         self.disk = SimDisk::new(seed, MAX_FILE_LEN);

@@ -41,6 +41,7 @@ mod queues;
 mod random;
 mod random_commands;
 mod reading;
+mod rebuilds;
 mod reference;
 mod runtime;
 mod scripts;

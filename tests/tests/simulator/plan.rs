@@ -40,6 +40,8 @@ pub struct Plan {
     pub loses_syncs: bool,
     /// Whether this is a run of [`crate::segment_damage`], in which no operator replaces a corrupt disk.
     pub damages_segments: bool,
+    /// Whether WALs, manifests and labels are damaged, so that members rebuild themselves. No disk is lost then.
+    pub damages_votes: bool,
     /// Whether the leader is partitioned once, while clients keep reading from it.
     pub isolates_leader: bool,
     /// Whether this is a run of [`crate::lasting_faults`].
@@ -109,6 +111,7 @@ impl Plan {
             spares,
             loses_syncs,
             damages_segments: false,
+            damages_votes: false,
             isolates_leader: seed % 3 == 1 && members > 1,
             has_lasting_faults: false,
             has_slow_donors: false,

@@ -55,6 +55,8 @@ pub enum Next {
     Timeout { operation: u64 },
     Fault,
     LoseSyncs,
+    ChooseDamage,
+    Damage { at: usize, life: u64 },
     IsolateLeader,
 }
 
@@ -174,6 +176,9 @@ impl World {
         if plan.loses_syncs {
             world.plan_in(400 * MS, Next::LoseSyncs);
         }
+        if plan.damages_votes {
+            world.plan_in(400 * MS, Next::ChooseDamage);
+        }
         if plan.isolates_leader {
             let delay = world.random.faults.between(500, 3500) * MS;
             world.plan_in(delay, Next::IsolateLeader);
@@ -268,7 +273,9 @@ impl World {
                 Ok(())
             }
             Next::Stop { at, life } if self.is_alive(at, life) => self.stop(at),
+            Next::Damage { at, life } if self.is_alive(at, life) => self.damage(at),
             Next::Look { .. }
+            | Next::Damage { .. }
             | Next::Stop { .. }
             | Next::Part { .. }
             | Next::Tick { .. }
@@ -323,6 +330,7 @@ impl World {
                 Ok(())
             }
             Next::LoseSyncs => self.lose_syncs(),
+            Next::ChooseDamage => self.choose_damage(),
         }
     }
 }

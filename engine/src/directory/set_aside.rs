@@ -1,0 +1,147 @@
+//! Sets the files of a corrupt data directory aside, so that it can start over empty.
+//!
+//! ```text
+//! copy FORMAT, LABEL, catalog -> move checkpoints/ -> move the rest -> (the caller's steps) -> FORMAT: being made
+//!                                ^ commits
+//! ```
+//!
+//! The *old copy* is a data directory of its own, which a restore can read. It lies in `catalog/`, because the data
+//! directory may be a mount point, and release 0.4.0 ignores unknown names only there.
+//!
+//! Before the commit, the directory is unchanged. After it, no release can open the directory until it starts over.
+//! The event history and the archive stay in place: neither belongs to one incarnation of a replica.
+
+use super::{Directory, Format, HOLDS, LAZY_RESTORE, Stage, WAL_INDEX, label};
+use crate::env::{Disk, Environment};
+use crate::error::Fault;
+use crate::files;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The folders for old copies. The second is for a directory that is corrupted again before the first may be removed.
+const FOLDERS: [&str; 2] = ["damaged-1", "damaged-2"];
+/// What is moved, in order.
+const MOVED: [&str; 7] = ["checkpoints", "log", "catalog/watermark", WAL_INDEX, "segments", LAZY_RESTORE, HOLDS];
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
+    match disk.metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        result => result.map(|_| true).map_err(Fault::io("inspecting", path)),
+    }
+}
+
+fn sync_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
+    disk.sync_folder(folder).map_err(Fault::sync(folder))
+}
+
+impl Directory {
+    fn copy_folders(&self) -> [Directory; 2] {
+        FOLDERS.map(|name| Directory::at(&self.catalog().join(name)))
+    }
+
+    /// Returns the paths of the old copies.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub fn old_copies(&self, environment: &Environment) -> Result<Vec<PathBuf>, Fault> {
+        let mut copies = Vec::new();
+        for copy in self.copy_folders() {
+            if exists(environment.disk.as_ref(), &copy.checkpoints())? {
+                copies.push(copy.root);
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Returns the old copy of this very directory, if it has been set aside and has not started over yet.
+    ///
+    /// # Errors
+    /// Fails if `FORMAT` is corrupt, or on an IO error.
+    pub fn pending_copy(&self, environment: &Environment) -> Result<Option<PathBuf>, Fault> {
+        for copy in self.old_copies(environment)? {
+            let own = self.read_format(environment)?;
+            match Directory::at(&copy).read_format(environment) {
+                Ok(format) if format == own => return Ok(Some(copy)),
+                Err(fault @ Fault::Io { .. }) => return Err(fault),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Moves the state and the WAL into an old copy, or completes an interrupted move. Returns the copy's path, or
+    /// `None` if there are too many already. The caller must hold the lock.
+    ///
+    /// # Errors
+    /// Fails on a full disk or an IO error. Every file is then in one of the two places.
+    pub fn set_aside(&self, environment: &Environment) -> Result<Option<PathBuf>, Fault> {
+        let disk = environment.disk.as_ref();
+        let copy = match self.pending_copy(environment)? {
+            Some(copy) => copy,
+            None => {
+                let taken = self.old_copies(environment)?;
+                let Some(copy) = self.copy_folders().into_iter().find(|it| !taken.contains(&it.root)) else {
+                    return Ok(None);
+                };
+                self.begin_copy(environment, &copy)?;
+                copy.root
+            }
+        };
+        for name in MOVED {
+            let (from, to) = (self.root.join(name), copy.join(name));
+            if exists(disk, &from)? && !exists(disk, &to)? {
+                if disk.metadata(&from).is_ok_and(|metadata| metadata.is_folder) {
+                    // A process that was killed may have left entries that are not durable.
+                    sync_folder(disk, &from)?;
+                }
+                disk.rename(&from, &to).map_err(Fault::io("renaming", &from))?;
+            }
+            for folder in [&to, &from].into_iter().filter_map(|path| path.parent()) {
+                sync_folder(disk, folder)?;
+            }
+        }
+        Ok(Some(copy))
+    }
+
+    /// Creates a copy with the small files, which this directory needs too.
+    fn begin_copy(&self, environment: &Environment, copy: &Directory) -> Result<(), Fault> {
+        let disk = environment.disk.as_ref();
+        files::remove_tree(disk, &copy.root)?;
+        for folder in [self.catalog(), self.checkpoints(), copy.root.clone(), copy.catalog()] {
+            files::ensure_folder(disk, &folder)?;
+        }
+        for name in [label::NAME, "catalog/facts"] {
+            if exists(disk, &self.root.join(name))? {
+                files::copy(disk, &files::open(disk, self.root.join(name))?, &copy.root.join(name))?;
+            }
+        }
+        sync_folder(disk, &copy.catalog())?;
+        sync_folder(disk, &self.root)?;
+        copy.write_format(environment, &self.read_format(environment)?)
+    }
+
+    /// Makes the next start create the directory anew, with its label, catalog, history and archive.
+    ///
+    /// # Errors
+    /// Fails on a full disk or an IO error, or if the directory has not been [set aside](Directory::set_aside).
+    pub fn start_over(&self, environment: &Environment) -> Result<(), Fault> {
+        if self.pending_copy(environment)?.is_none() {
+            return Err(Fault::Refused(format!("the old files of {} have not been set aside", self.root.display())));
+        }
+        self.write_format(environment, &Format { stage: Stage::BeingMade, ..self.read_format(environment)? })
+    }
+
+    /// Removes the old copies.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub fn remove_old_copies(&self, environment: &Environment) -> Result<(), Fault> {
+        let disk = environment.disk.as_ref();
+        for copy in self.copy_folders() {
+            // What an interruption leaves must not look like a data directory.
+            files::remove_tree(disk, &copy.format())?;
+            files::remove_tree(disk, &copy.root)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,258 @@
+//! The rebuild of a member that has lost votes to corruption: its WAL, its manifests or its label.
+//!
+//! ```text
+//! found while serving: note it in the catalog, start again
+//!                              v
+//! found at startup ------> wait for a reliable quorum --> set the files aside --> new label --> start empty (rule 14)
+//!                              ^----------- interrupted ----------'-------------------'              |
+//!                                                                      reliable itself: remove the old files
+//! ```
+//!
+//! The replica cannot know what it has promised or accepted, so it returns as a new incarnation (O4). Until then it
+//! opens no session. This module performs no network IO; its caller asks the peers.
+
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use survey::Report;
+
+use crate::cluster::bootstrap::{Found, Label};
+use crate::core::ordering::divergence::check_not_diverged;
+use crate::core::ordering::rollback_detection;
+use crate::paxos::{Configuration, ReplicaId};
+use crate::repair_log::{self, RepairKind, RepairLog};
+use crate::types::encoding::extend;
+use skink_engine::directory::catalog::Catalog;
+use skink_engine::directory::manifest::{self, Manifest};
+use skink_engine::directory::{Directory, Format, Stage, label};
+use skink_engine::engine::Engine;
+use skink_engine::env::Environment;
+use skink_engine::error::Fault;
+use std::path::{Path, PathBuf};
+use survey::Survey;
+
+/// The catalog entry for corruption that was found while serving, and that startup may not notice.
+const CATALOG_KEY: &str = "rebuild";
+
+/// Returns the file of a fault, if it is corrupt or unreadable, and only a rebuild can replace it.
+fn lost_file<'f>(fault: &'f Fault, directory: &Directory) -> Option<&'f Path> {
+    let path = match fault {
+        Fault::Corrupt { path, .. } => path,
+        Fault::Io { action: "reading", path, .. } if fault.is_lost_data() => path,
+        _ => return None,
+    };
+    let checkpoints = directory.checkpoints();
+    let is_manifest = path.starts_with(&checkpoints) && path.ends_with(manifest::NAME);
+    let is_lost = path.starts_with(directory.log()) || is_manifest || *path == checkpoints;
+    (is_lost || *path == label::path_in(directory.root())).then_some(path)
+}
+
+/// Checks, before a member opens its data directory, that no earlier process has decided to rebuild it. Any other
+/// problem is left for startup to report.
+///
+/// # Errors
+/// Returns the fault to pass to [`Rebuild::prepare`].
+pub fn check_not_due(environment: &Environment, root: &Path) -> Result<(), Fault> {
+    let directory = Directory::at(root);
+    let entry = Catalog::read_only(environment, &directory.catalog()).ok().and_then(|it| it.get(CATALOG_KEY));
+    if let Some((file, offset, what)) = entry.and_then(|it| postcard::from_bytes::<(String, u64, String)>(&it).ok()) {
+        return Err(Fault::corrupt(&directory.log().join(file), offset, what));
+    }
+    match directory.pending_copy(environment) {
+        Ok(Some(_)) => Err(Fault::corrupt(&directory.checkpoints(), 0, "an interrupted rebuild has set it aside")),
+        _ => Ok(()),
+    }
+}
+
+/// Handles the fault that has stopped a running member of `configuration`. Returns [`Fault::StartAgain`] if the next
+/// start can resolve it, and otherwise the fault itself.
+pub fn after_fault(engine: &Engine, configuration: &Configuration, fault: Fault) -> Fault {
+    let directory = engine.directory();
+    let Some(path) = lost_file(&fault, directory).filter(|_| configuration.can_spare_a_member()) else { return fault };
+    // Startup reads all manifests, but may skip most of the WAL.
+    if let Ok(file) = path.strip_prefix(directory.log()) {
+        let (offset, what) = match &fault {
+            Fault::Corrupt { offset, what, .. } => (*offset, what.as_str()),
+            _ => (0, "the disk cannot read it"),
+        };
+        let entry = extend(Vec::new(), &(file.to_string_lossy(), offset, what));
+        let catalog = Catalog::open(engine.environment(), &directory.catalog());
+        if let Err(error) = catalog.and_then(|catalog| catalog.put(CATALOG_KEY, &entry)) {
+            tracing::error!(%error, "cannot record that this replica must be rebuilt");
+            return fault;
+        }
+    }
+    Fault::StartAgain(fault.without_advice())
+}
+
+/// The result of an attempt to rebuild.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Attempt {
+    /// The old files are in this folder, and the next start joins the cluster as a new incarnation.
+    Replaced(PathBuf),
+    /// It is not possible yet, for this reason.
+    Postponed(String),
+}
+
+/// A member that waits for its rebuild. It holds the lock of its data directory.
+pub struct Rebuild {
+    environment: Environment,
+    directory: Directory,
+    format: Format,
+    catalog: Catalog,
+    own: ReplicaId,
+    /// The incarnation in the label, unless that is lost.
+    incarnation: Option<u64>,
+    fault: Fault,
+    /// The free bytes without which the new state cannot fit.
+    needed_space: u64,
+    survey: Survey,
+}
+
+impl Rebuild {
+    /// Begins to resolve the fault that has prevented the start of member `own`.
+    ///
+    /// # Errors
+    /// Returns `fault` if a rebuild is not its remedy. Also fails if the replica has diverged or was rolled back, if
+    /// `FORMAT` or the catalog is unreadable, or on an IO error.
+    pub fn prepare(environment: &Environment, root: &Path, own: ReplicaId, fault: Fault) -> Result<Rebuild, Fault> {
+        if lost_file(&fault, &Directory::at(root)).is_none() {
+            return Err(fault);
+        }
+        let (directory, Some(format @ Format { stage: Stage::Complete, .. })) = Directory::take(environment, root)?
+        else {
+            return Err(fault);
+        };
+        let catalog = Catalog::open(environment, &directory.catalog())?;
+        rollback_detection::check(&catalog, own)?;
+        check_not_diverged(&catalog)?;
+        let label = match label::read(environment, root) {
+            Err(unreadable) if lost_file(&unreadable, &directory).is_some() => None,
+            result => result?.map(|bytes| Label::decode(&bytes)).transpose().map_err(Fault::Refused)?,
+        };
+        let is_member = match &label {
+            Some(label) => label.own == own && label.founding.is_some(),
+            None => was_member(&catalog)?,
+        };
+        if !is_member {
+            return Err(fault);
+        }
+        let pending = directory.pending_copy(environment)?;
+        if pending.is_some() {
+            // The peers may never return, and a restore needs all files in one place.
+            directory.set_aside(environment)?;
+        }
+        let old = pending.map_or_else(|| directory.clone(), |copy| Directory::at(&copy));
+        Ok(Rebuild {
+            environment: environment.clone(),
+            needed_space: live_bytes(environment, &old).saturating_add(format.log_file_len.saturating_mul(2)),
+            survey: Survey::new(own, format.shape, label.as_ref().and_then(Label::first_configuration)),
+            incarnation: label.map(|label| label.incarnation),
+            directory,
+            format,
+            catalog,
+            own,
+            fault,
+        })
+    }
+
+    /// Returns the reason for the rebuild.
+    pub fn fault(&self) -> &Fault {
+        &self.fault
+    }
+
+    /// Returns the contents of the old `FORMAT` file.
+    pub fn format(&self) -> &Format {
+        &self.format
+    }
+
+    /// Returns the newest configuration that is known. Its members must be asked.
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.survey.configuration()
+    }
+
+    /// Records a peer's answer.
+    pub fn heard(&mut self, peer: ReplicaId, report: Report) {
+        self.survey.heard(peer, report);
+    }
+
+    /// Replaces the data directory with an empty one, if the peers and the disk allow that now.
+    ///
+    /// # Errors
+    /// Fails if the disk has been corrupted too often, if the directory is an outdated one, or on an IO error.
+    pub fn attempt(&self) -> Result<Attempt, Fault> {
+        let found = match self.survey.permission(self.environment.clock.elapsed()) {
+            Ok(found) => found,
+            Err(why) => return Ok(Attempt::Postponed(why)),
+        };
+        let root = self.directory.root();
+        if self.incarnation.is_some_and(|own| own < found.last_incarnation) {
+            return Err(Fault::Refused(format!(
+                "{}, and the cluster knows a later data directory of replica {}; start the replica on that one, or on \
+                 an empty one",
+                self.fault.without_advice(),
+                self.own
+            )));
+        }
+        let free = self.environment.disk.free_bytes(root).map_err(Fault::io("checking free space at", root))?;
+        if free < self.needed_space {
+            return Ok(Attempt::Postponed(format!(
+                "the new state needs at least {} MiB beside the old files, but only {} MiB are free; free some space",
+                self.needed_space.div_ceil(1 << 20),
+                free >> 20
+            )));
+        }
+        match self.replace(found) {
+            Err(fault) if fault.is_transient() => Ok(Attempt::Postponed(fault.without_advice())),
+            result => result,
+        }
+    }
+
+    fn replace(&self, found: Found) -> Result<Attempt, Fault> {
+        let Rebuild { environment, directory, catalog, .. } = self;
+        let now_ms = environment.clock.system_ms();
+        if directory.pending_copy(environment)?.is_none() {
+            let mut log = RepairLog::load(catalog);
+            log.begin(RepairKind::Replica, &self.fault, now_ms);
+            log.store(catalog)?;
+            log.check_disk(now_ms)?;
+        }
+        let Some(copy) = directory.set_aside(environment)? else {
+            return Err(Fault::Refused(format!(
+                "{}, and two earlier rebuilds have not completed; replace the disk, and start this replica with an \
+                 empty data directory",
+                self.fault.without_advice()
+            )));
+        };
+        // The batch ids of the old directory must not be used again either (O3).
+        let used = self.incarnation.max(catalog.last_incarnation()?).unwrap_or(0);
+        let found = Found { last_incarnation: found.last_incarnation.max(used), ..found };
+        let label = Label {
+            own: self.own,
+            disk: (environment.random)(),
+            incarnation: found.next_incarnation(now_ms, (environment.random)() as u32),
+            founding: Some(found.founding),
+            is_made: false,
+            joined: Some(found.configuration),
+            log_file_len: Some(self.format.log_file_len),
+        };
+        label::write(environment, directory.root(), &label.encode())?;
+        catalog.keep_only(repair_log::CATALOG_KEY)?;
+        directory.start_over(environment)?;
+        Ok(Attempt::Replaced(copy))
+    }
+}
+
+/// Returns whether a directory without a label has belonged to a cluster: a standalone server does not count its starts.
+pub(crate) fn was_member(catalog: &Catalog) -> Result<bool, Fault> {
+    Ok(catalog.last_incarnation()?.is_some())
+}
+
+/// Returns the size of the live records in the newest checkpoint with a readable manifest, or 0.
+fn live_bytes(environment: &Environment, directory: &Directory) -> u64 {
+    let (disk, folder) = (environment.disk.as_ref(), directory.checkpoints());
+    let names = disk.list(&folder).unwrap_or_default();
+    let newest = names.iter().rev().find_map(|name| Manifest::read(disk, &folder.join(name)).ok());
+    newest.iter().flat_map(|it| &it.segments).fold(0, |sum, cut| sum.saturating_add(cut.totals.live_bytes))
+}

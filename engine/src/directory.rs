@@ -183,7 +183,8 @@ impl Directory {
         if !is_made && had_parts {
             return Err(refused(format!(
                 "{}/FORMAT is missing, but other Skink files exist: the data directory was partly deleted; \
-                 restore it from a backup, or remove the folder to start over",
+                 move the folder aside. A member of a cluster then copies the state from its peers, if a quorum of \
+                 them is ready. For a single server, restore it from a backup",
                 root.display()
             )));
         }

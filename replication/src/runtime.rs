@@ -67,6 +67,7 @@ use crate::parallelizer::driver::{OnEngine, Workers};
 use crate::parallelizer::pool::{self, TimeSlices};
 use crate::paxos::{MembershipChange, ReplicaId};
 use crate::recovery::{RecoveryMode, RecoveryReport};
+use crate::repair_log::RepairLog;
 use crate::thread::spawn;
 use crate::transport::Waker;
 use crate::types::alarm::Alarms;
@@ -136,6 +137,8 @@ pub(crate) struct Shared {
     /// `None` until the server has reported its users.
     users: Mutex<Option<UsersFingerprint>>,
     pub(crate) corruption: Corruption,
+    /// A copy of the node's.
+    repairs: Mutex<Arc<RepairLog>>,
     expiry_guard: ExpiryGuard,
     admission: Arc<Admission>,
     pulse: Pulse,
@@ -172,6 +175,7 @@ impl Shared {
             alarms: Alarms::default(),
             users: Mutex::default(),
             corruption: Corruption::default(),
+            repairs: Mutex::default(),
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             pulse: Pulse::default(),
             notices: Notices::default(),
@@ -460,6 +464,11 @@ impl Replica {
     /// Returns the progress of the current or last recovery; `None` until the first report is published.
     pub fn recovery(&self) -> Option<RecoveryReport> {
         self.shared.recovery.lock().clone()
+    }
+
+    /// Returns the recent repairs, including those of earlier processes.
+    pub fn repairs(&self) -> Arc<RepairLog> {
+        Arc::clone(&self.shared.repairs.lock())
     }
 
     /// Returns whether execution is blocked on disk space.

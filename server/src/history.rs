@@ -78,6 +78,19 @@ impl History {
         }
     }
 
+    /// Adds those of `events` that neither this process nor an earlier one has recorded. Returns `false`, and adds
+    /// none, while that is not known yet.
+    fn record_once(&self, events: impl Iterator<Item = Event>) -> bool {
+        let state = self.state.lock();
+        if state.phase == Phase::Loading {
+            return false;
+        }
+        let new: Vec<Event> = events.filter(|event| !state.events.has_had(event)).collect();
+        drop(state);
+        new.into_iter().for_each(|event| self.record(event));
+        true
+    }
+
     /// Returns the latest `limit` events, newest first.
     pub(crate) fn latest(&self, limit: usize) -> Vec<Arc<Event>> {
         let events = self.state.lock().events.newest_of_each_series(limit);

@@ -78,7 +78,8 @@ tests:
       - expr: *firing
         eval_time: 5m
         exp_samples:
-          - {labels: '{alertname="SkinkDataAtRisk"}', value: 4}
+          - {labels: '{alertname="SkinkDataAtRisk"}', value: 3}
+          - {labels: '{alertname="SkinkCorruption"}', value: 1}
           - {labels: '{alertname="SkinkDiskLow"}', value: 1}
           - {labels: '{alertname="SkinkClockAhead"}', value: 1}
           - {labels: '{alertname="SkinkClockSkew"}', value: 1}
@@ -124,6 +125,25 @@ tests:
     promql_expr_test:
       - {expr: *firing, eval_time: 12m, exp_samples: [{labels: '{alertname="SkinkCallsAborted"}', value: 1}]}
       - {expr: *firing, eval_time: 30m, exp_samples: []}
+
+  - name: a repair that succeeds is a warning for an hour
+    interval: 1m
+    input_series:
+      - {series: 'skink_alarm{instance="a",name="corruption"}', values: 0x9 1 0x70}
+      - {series: 'skink_last_repair_timestamp_seconds{instance="a",file=""}', values: 0x9 stale}
+      - {series: 'skink_last_repair_timestamp_seconds{instance="a",file="0007.3.seg"}', values: _x10 600x70}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - {expr: *firing, eval_time: 10m, exp_samples: [{labels: '{alertname="SkinkRepair"}', value: 1}]}
+      - {expr: *firing, eval_time: 71m, exp_samples: []}
+    alert_rule_test:
+      - alertname: SkinkRepair
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {instance: a, file: 0007.3.seg, severity: warning}
+            exp_annotations:
+              summary: a has begun a repair in the last hour, because 0007.3.seg was corrupt.
+              description: The repair needs no help, but check the disk. SHOW HISTORY there has the details.
 
   - name: a backup from any replica counts
     interval: 1h

@@ -56,12 +56,28 @@ groups:
     rules:
       - alert: SkinkDataAtRisk
         expr: >-
-          skink_alarm{name="corruption"} == 1 or skink_alarm{name="divergence"} == 1
+          skink_alarm{name="divergence"} == 1
           or skink_alarm{name="majority_lost"} == 1 or skink_alarm{name="state_lost"} == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.name }}."
           description: Run skink status, and see disaster-recovery.md.
+      # A repair that succeeds usually ends the alarm within seconds.
+      - alert: SkinkCorruption
+        expr: skink_alarm{name="corruption"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has corruption that it has not repaired."
+          description: >-
+            Keep the other replicas running, and erase nothing. Run skink status there, and see "Corruption" in
+            disaster-recovery.md.
+      - alert: SkinkRepair
+        expr: time() - (skink_last_repair_timestamp_seconds > 0) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has begun a repair in the last hour, because {{ $labels.file }} was corrupt."
+          description: The repair needs no help, but check the disk. SHOW HISTORY there has the details.
       - alert: SkinkClockAhead
         expr: skink_alarm{name="clock_ahead"} == 1
         for: 1m

@@ -205,7 +205,7 @@ impl Node {
 
     /// Describes the corruption of a member's segments, from its detection until its repair is durable.
     pub fn corruption(&self) -> Option<String> {
-        self.health.corruption.describe(&self.core.cx)
+        self.health.corruption.describe(&self.core)
     }
 
     /// Returns whether the runtime must shut down gracefully and start again, to repair a segment.

@@ -8,7 +8,7 @@ use crate::types::alarm::Alarm;
 use skink_engine::env::Clock;
 
 /// Raises and clears the alarms that follow from the node's state, and reports all active alarms to the peers.
-/// `has_corruption` carries that part of the state from one check to the next.
+/// Also publishes the repair log. `has_corruption` carries that part of the state from one check to the next.
 pub(super) fn check(shared: &Shared, node: &mut Node, has_corruption: &mut bool) {
     let alarms = &shared.alarms;
     let summary = |alarm: Alarm, holds: bool| alarms.update(alarm, holds.then(|| alarm.summary().to_string()));
@@ -24,6 +24,9 @@ pub(super) fn check(shared: &Shared, node: &mut Node, has_corruption: &mut bool)
     shared.expiry_guard.check(shared.clock.system_ms(), alarms).ok();
     alarms.update(Alarm::ClockSkew, node.clock_skew());
     alarms.update(Alarm::SlowDisk, node.slow_disk());
+    if **shared.repairs.lock() != *node.repairs() {
+        *shared.repairs.lock() = node.repairs().clone().into();
+    }
     // Reads and background work raise this alarm before the node hears of it, and a single server's node never does.
     let corruption = node.corruption();
     if std::mem::replace(has_corruption, corruption.is_some()) || corruption.is_some() {

@@ -100,8 +100,17 @@ impl Event {
         Event { actor: Some(actor), ..self }
     }
 
+    /// Sets the time, in milliseconds since 1970.
+    pub(crate) fn at_time(self, time_ms: u64) -> Event {
+        Event { time_ms, ..self }
+    }
+
     pub(crate) fn at_revision(self, revision: u64) -> Event {
         Event { revision: Some(revision), ..self }
+    }
+
+    fn series(&self) -> Series {
+        (self.kind, self.actor.as_ref().map(|actor| actor.user.clone()))
     }
 
     /// Returns the fields as text. Those that do not apply are empty.
@@ -145,9 +154,15 @@ impl Events {
         self.insert(self.next_number, Arc::new(event));
     }
 
+    /// Returns whether `event` is here, or is so old that it would have been evicted.
+    pub(super) fn has_had(&self, event: &Event) -> bool {
+        let Some(events) = self.by_series.get(&event.series()) else { return false };
+        events.iter().any(|(_, other)| **other == *event)
+            || events.len() == MAX_EVENTS_PER_SERIES && events.iter().all(|(_, other)| other.time_ms >= event.time_ms)
+    }
+
     fn insert(&mut self, number: u64, event: Arc<Event>) {
-        let series = (event.kind, event.actor.as_ref().map(|actor| actor.user.clone()));
-        let events = self.by_series.entry(series).or_default();
+        let events = self.by_series.entry(event.series()).or_default();
         if events.len() == MAX_EVENTS_PER_SERIES {
             events.pop_front();
         } else if event.actor.is_some() {
@@ -170,9 +185,10 @@ impl Events {
         self.by_series.retain(|_, events| !events.is_empty());
     }
 
-    /// Puts stored events, which keep their numbers, before the present ones.
+    /// Puts stored events, which keep their numbers, before the present ones. An event that is in both is kept once.
     pub(super) fn prepend(&mut self, stored: Numbered) {
-        let recent = std::mem::take(self).newest_of_each_series(usize::MAX);
+        let mut recent = std::mem::take(self).newest_of_each_series(usize::MAX);
+        recent.retain(|_, event| !stored.values().any(|other| other == event));
         stored.into_iter().for_each(|(number, event)| self.insert(number, event));
         recent.into_values().for_each(|event| self.insert(self.next_number, event));
     }
@@ -205,6 +221,20 @@ mod tests {
         let all = events.newest_of_each_series(usize::MAX);
         assert_eq!(all.len(), MAX_EVENTS_PER_SERIES + MAX_USER_EVENTS);
         assert_eq!(all.values().filter(|event| event.detail == "kept").count(), MAX_EVENTS_PER_SERIES + 100);
+    }
+
+    #[test]
+    fn event_is_recognized_after_loading_and_after_eviction() {
+        let (event, mut earlier, mut events) =
+            (Event::new(Kind::Recovery, "e").at_time(5), Events::default(), Events::default());
+        earlier.push(event.clone());
+        assert!(!events.has_had(&event));
+        events.push(event.clone());
+        events.prepend(earlier.newest_of_each_series(usize::MAX));
+        assert!(events.has_had(&event) && !events.has_had(&event.clone().at_time(4)));
+        assert_eq!(events.newest_of_each_series(usize::MAX).len(), 1);
+        (0..MAX_EVENTS_PER_SERIES).for_each(|_| events.push(Event::new(Kind::Recovery, "later").at_time(6)));
+        assert!(events.has_had(&event) && !events.has_had(&event.at_time(7)));
     }
 
     #[test]

@@ -4,7 +4,9 @@ use super::{Event, History, Kind};
 use skink_engine::position::Instance;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
+use skink_replication::repair_log::{Repair, RepairLog};
 use skink_replication::runtime::Replica;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Minimum time between checkpoint events. A hot key causes several checkpoints per second.
@@ -18,6 +20,8 @@ pub(crate) struct Monitor {
     checkpoint_due: Instant,
     /// The state of recovery, and its duration, which tells one finished recovery from the next.
     recovery: (RecoveryState, Option<Duration>),
+    /// The repairs that the history has.
+    repairs: Arc<RepairLog>,
 }
 
 impl Monitor {
@@ -28,6 +32,7 @@ impl Monitor {
             checkpoint: replica.last_checkpoint(),
             checkpoint_due: Instant::now(),
             recovery: Default::default(),
+            repairs: Arc::default(),
         }
     }
 
@@ -53,6 +58,10 @@ impl Monitor {
             self.checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
             record(Kind::Checkpoint, format!("durable at instance {}", self.checkpoint));
         }
+        let repairs = replica.repairs();
+        if repairs != self.repairs && history.record_once(repairs.repairs().flat_map(repair_events)) {
+            self.repairs = repairs;
+        }
         for (alarm, detail) in replica.alarms().take_changes() {
             let raised = detail.map(|detail| format!("{alarm} raised: {detail}"));
             record(Kind::Alarm, raised.unwrap_or_else(|| format!("{alarm} cleared")));
@@ -63,6 +72,16 @@ impl Monitor {
 /// Stores `new`, and returns whether it differs.
 fn changes<T: PartialEq + Copy>(known: &mut T, new: T) -> bool {
     std::mem::replace(known, new) != new
+}
+
+/// Returns the events of a repair. A repair spans restarts, so they depend only on the repair log: every process derives
+/// the same ones.
+fn repair_events(repair: &Repair) -> impl Iterator<Item = Event> {
+    let Repair { number, kind, file, reason, began_ms, finished_ms } = repair;
+    let event = |time_ms, detail| Event::new(Kind::Recovery, detail).at_time(time_ms);
+    let began = event(*began_ms, format!("repair {number} ({kind}) began: {file} is damaged {reason}"));
+    let finished = finished_ms.map(|time_ms| event(time_ms, format!("repair {number} ({kind}) finished: {file}")));
+    std::iter::once(began).chain(finished)
 }
 
 fn describe(report: &RecoveryReport) -> Option<String> {

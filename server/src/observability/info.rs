@@ -25,6 +25,7 @@ use skink_engine::engine::Store;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Space;
 use skink_replication::parallelizer::Kind;
+use skink_replication::repair_log::RepairKind;
 use skink_replication::types::alarm::Alarm;
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -84,6 +85,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let changes = statistics.commands.load(Ordering::Relaxed).saturating_sub(saved_commands);
     let has_saved = statistics.checkpoints.load(Ordering::Relaxed) > 0;
     let save_seconds = if has_saved { count(&statistics.last_checkpoint_seconds) } else { "-1".into() };
+    let repairs = replica.repairs();
     let mut all = vec![
         (
             "Server",
@@ -206,6 +208,9 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
             "Skink",
             vec![
                 ("alarms", replica.alarms().active().iter().map(Alarm::name).collect::<Vec<_>>().join(",")),
+                ("repairs", RepairKind::ALL.map(|kind| format!("{kind}={}", repairs.count(kind))).join(",")),
+                ("repairs_unfinished", repairs.unfinished().count().to_string()),
+                ("last_repair_file", path(repairs.repairs().next_back().map(|repair| repair.file.clone().into()))),
                 ("log_lines_dropped", count(&server.config.log_lines_dropped)),
                 ("segments", store.segment_count().to_string()),
                 ("segments_installed", store.installed_count().to_string()),

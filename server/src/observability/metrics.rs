@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use skink_engine::command::ClusterVersion;
 use skink_engine::key::Space;
 use skink_replication::cluster::status::{Condition, Role};
+use skink_replication::repair_log::RepairKind;
 use skink_replication::types::alarm::Alarm;
 use skink_replication::types::metrics::Histogram;
 use std::fmt;
@@ -41,7 +42,7 @@ impl fmt::Debug for ServerCollector {
 impl Collector for ServerCollector {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut page = Page(encoder);
-        [health, clients, requests, deliveries, cluster, work, state, resources]
+        [health, repairs, clients, requests, deliveries, cluster, work, state, resources]
             .iter()
             .try_for_each(|part| part(&mut page, &self.0))
     }
@@ -98,6 +99,18 @@ fn health(page: &mut Page, server: &ServerContext) -> fmt::Result {
     page.gauge("skink_last_backup_timestamp_seconds", help, finished_ms / 1000)?;
     let dropped = server.config.log_lines_dropped.load(Ordering::Relaxed);
     page.counter("skink_log_lines_dropped", "Log lines dropped because stderr was blocked or closed.", dropped)
+}
+
+fn repairs(page: &mut Page, server: &ServerContext) -> fmt::Result {
+    let log = server.replica.repairs();
+    let help = "Repairs of corrupt files that this replica has begun, by what they replace. Survives restarts.";
+    let counts = RepairKind::ALL.map(|kind| (kind, log.count(kind)));
+    page.family(("skink_repairs", MetricType::Counter, "kind"), help, counts)?;
+    let help = "When the last repair began, in seconds since 1970, with the corrupt file; 0 before the first.";
+    let last = log.repairs().next_back().map_or(("", 0), |repair| (&repair.file, repair.began_ms / 1000));
+    // The encoder does not escape labels.
+    let file = last.0.replace(|c: char| !c.is_ascii_graphic() || "\"\\".contains(c), "_");
+    page.family(("skink_last_repair_timestamp_seconds", MetricType::Gauge, "file"), help, [(file, last.1)])
 }
 
 fn clients(page: &mut Page, server: &ServerContext) -> fmt::Result {

@@ -26,7 +26,7 @@ pub(crate) fn report_condition(replica: &Replica, fault: &Fault) -> Option<Strin
         Fault::Missing(_) => Some(format!("TRYAGAIN {fault}; use another replica, or try again later")),
         Fault::Corrupt { .. } => {
             replica.on_corruption(fault);
-            Some(match replica.is_clustered() {
+            Some(match replica.status().replicas.len() > 1 {
                 true => {
                     format!("TRYAGAIN {fault}; this replica fetches the segment from a peer: use another, or try again")
                 }

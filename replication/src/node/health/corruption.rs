@@ -10,9 +10,9 @@
 //!
 //! In `Found`, the replica still serves every key that it can read. It leaves that state only if another replica
 //! serves, so corruption that no repair can fix never takes the last one out of service. The [repair
-//! log](crate::repair_log) carries the finding across the restart.
+//! log](crate::repair_log) carries the finding across the restart. It also gets the indexes that the engine has rebuilt.
 
-use crate::constants::timeouts::{ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS};
+use crate::constants::timeouts::{ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS, REPAIR_LOG_RETRY_TICKS};
 use crate::core::Core;
 use crate::core::context::Context;
 use crate::paxos::ReplicaId;
@@ -49,6 +49,8 @@ pub(crate) struct Corruption {
     log: RepairLog,
     /// The last tick at which the cluster needed this replica.
     needed_at: u64,
+    /// The corruption of the rebuilt indexes that the log does not have yet, and the tick of the next attempt to add it.
+    unrecorded: (Vec<Fault>, u64),
 }
 
 impl Corruption {
@@ -123,9 +125,40 @@ impl Corruption {
         })
     }
 
+    /// Records the indexes that the engine has rebuilt. No repair depends on that, so a catalog that cannot be written
+    /// only postpones it. Meanwhile, the engine keeps the latest ones.
+    fn record_rebuilt_indexes(&mut self, cx: &Context) -> Result<(), Fault> {
+        if cx.now < self.unrecorded.1 {
+            return Ok(());
+        }
+        let mut faults = std::mem::take(&mut self.unrecorded.0);
+        if faults.is_empty() {
+            faults = cx.engine.store().take_rebuilt_indexes();
+        }
+        if faults.is_empty() {
+            return Ok(());
+        }
+        let result = self.update_log(cx, |log| {
+            for fault in &faults {
+                log.begin(RepairKind::Index, fault, cx.clock().now_ms());
+                log.finish(RepairKind::Index, cx.clock().now_ms());
+            }
+        });
+        if let Err(fault) = &result {
+            tracing::warn!(%fault, "cannot record the repair of an index yet");
+            self.unrecorded = (faults, cx.now + REPAIR_LOG_RETRY_TICKS);
+        }
+        allow_unchanged(result)
+    }
+
+    /// Checks the limit on repairs. A standalone server has none, because no other replica could take its place.
+    fn check_disk(&self, core: &Core) -> Result<(), Fault> {
+        if core.paxos().is_standalone() { Ok(()) } else { self.log.check_disk(core.cx.clock().now_ms()) }
+    }
+
     /// Describes the corruption, from its detection until its repair is durable.
-    pub(crate) fn describe(&self, cx: &Context) -> Option<String> {
-        if let Err(fault) = self.log.check_disk(cx.clock().now_ms()) {
+    pub(crate) fn describe(&self, core: &Core) -> Option<String> {
+        if let Err(fault) = self.check_disk(core) {
             return Some(fault.to_string());
         }
         match &self.state {
@@ -183,7 +216,7 @@ impl Corruption {
         let why = format!("{fault}; restarting to fetch the segment from another replica");
         faults.push(fault);
         // With an unreliable disk, a supervisor's delay keeps the restarts from spinning.
-        match self.record(cx, &faults).and_then(|()| self.log.check_disk(cx.clock().now_ms())) {
+        match self.record(cx, &faults).and_then(|()| self.check_disk(core)) {
             Ok(()) => Fault::StartAgain(why),
             Err(Fault::Refused(advice)) => Fault::Refused(advice),
             Err(other) => Fault::Refused(format!("{why} is not possible: {other}")),
@@ -195,7 +228,7 @@ impl Corruption {
         if self.is_active() || !self.log.clone().note_verified() {
             return Ok(());
         }
-        allow_full(self.update_log(cx, |log| _ = log.note_verified()))
+        allow_unchanged(self.update_log(cx, |log| _ = log.note_verified()))
     }
 
     /// Begins or finishes a repair when that is due.
@@ -204,6 +237,7 @@ impl Corruption {
     /// The disk keeps corrupting data, and the cluster can do without this replica. Also returns disk faults.
     pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery) -> Result<(), Fault> {
         let cx = &core.cx;
+        self.record_rebuilt_indexes(cx)?;
         match &mut self.state {
             State::Found { faults, since } => match delay_of_repair(core, recovery) {
                 None => *since = cx.now,
@@ -232,7 +266,7 @@ impl Corruption {
             return allow_full(Err(fault));
         }
         if is_dispensable(core) {
-            self.log.check_disk(core.cx.clock().now_ms())?;
+            self.check_disk(core)?;
         }
         for fault in &faults {
             tracing::warn!(%fault, "restarting to fetch the damaged segment from another replica");
@@ -244,7 +278,7 @@ impl Corruption {
     /// Stops a replica whose disk keeps corrupting data, as soon as the cluster can do without it. The delay lets two
     /// such replicas see each other's alarms.
     fn stop_if_unreliable(&mut self, core: &Core) -> Result<(), Fault> {
-        let result = self.log.check_disk(core.cx.clock().now_ms());
+        let result = self.check_disk(core);
         if result.is_ok() || !is_dispensable(core) {
             self.needed_at = core.cx.now;
         }
@@ -254,6 +288,11 @@ impl Corruption {
 
 fn allow_full(result: Result<(), Fault>) -> Result<(), Fault> {
     result.or_else(|fault| if fault.is_transient() { Ok(()) } else { Err(fault) })
+}
+
+/// Ignores a failure to update the catalog, unless it was a sync, whose effect is unknown.
+fn allow_unchanged(result: Result<(), Fault>) -> Result<(), Fault> {
+    result.or_else(|fault| if matches!(fault, Fault::Io { is_sync: true, .. }) { Err(fault) } else { Ok(()) })
 }
 
 /// Returns whether this replica has peers, and can receive state from them.

@@ -6,6 +6,7 @@ use crate::statement::ShowTopic;
 use serde_json::{Value, json};
 use skink_engine::command::ClusterVersion;
 use skink_engine::key::Space;
+use skink_replication::repair_log::{INCIDENT_PERIOD, Repair};
 use skink_replication::runtime::Replica;
 
 /// The part of the history that the console shows.
@@ -30,6 +31,7 @@ pub(super) fn status(server: &ServerContext) -> Value {
         "max_cluster_version": u16::from(ClusterVersion::NEWEST),
         "deliveries_open": engine.store().key_count_in(Space::DELIVERIES),
         "recent": recent,
+        "repairs": repairs(replica),
         "recovery": recovery,
         "segments": { "source": source, "percent": percent },
     })
@@ -44,6 +46,14 @@ fn table(server: &ServerContext, topic: ShowTopic) -> Value {
     let mut rows = info::show(server, topic).into_iter();
     let names = rows.next().unwrap_or_default();
     rows.map(|row| names.iter().cloned().zip(row).collect::<Value>()).collect()
+}
+
+/// Returns the repairs that are unfinished or began within the last day, newest first.
+fn repairs(replica: &Replica) -> Value {
+    let since_ms = replica.cluster_time().saturating_sub(INCIDENT_PERIOD).as_millis();
+    let is_shown = |repair: &&Repair| repair.finished_ms.is_none() || u128::from(repair.began_ms) >= since_ms;
+    let describe = |repair: &Repair| json!({ "kind": repair.kind.name(), "file": repair.file, "finished": repair.finished_ms.is_some() });
+    replica.repairs().repairs().rev().filter(is_shown).map(describe).collect()
 }
 
 /// Returns how segments are arriving, and the percentage of each that has arrived.

@@ -39,7 +39,7 @@ fn truncated_segment_raises_corruption_alarm() {
     assert!(server.wait_for_exit().success());
     files(&data.join("segments"), ".seg").iter().for_each(|file| drop(std::fs::File::create(file).unwrap()));
     let server = single(&data);
-    server.wait_for_status(&[], 1, &["alarm corruption on replica 1", ".seg is damaged", "from a backup"]);
+    server.wait_for_status(&[], 1, &["alarm corruption on replica 1", ".seg is damaged", "disaster-recovery.md"]);
     server.wait_for_alarm("corruption", true);
     assert!(server.http("/ready").starts_with("HTTP/1.1 503"));
     assert!(server.wire().say("INFO").contains("alarms:corruption\\r"));

@@ -1,6 +1,7 @@
 //! Damage to a running server's files. The scrubber must find it and report its location, and a bad index is rebuilt.
 
 use super::{OPTIONS, State, files, load, newest_checkpoint, read_all};
+use crate::access::monitoring::{get, metrics_address};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skink_tests::cluster::wait_until;
@@ -118,4 +119,49 @@ fn damaged_mapped_index_is_rebuilt_without_a_wrong_answer() {
     server.restart();
     assert_eq!(read_all(&server, &state).unwrap(), [""; 0]);
     assert_eq!(server.log().matches("rebuilding the index").count(), 2, "{}", server.log());
+}
+
+/// More repairs than would stop a member of a cluster.
+#[test]
+fn every_index_repair_is_reported_once_and_a_single_server_has_no_limit() {
+    let test = "every_index_repair_is_reported_once_and_a_single_server_has_no_limit";
+    let _watchdog = Watchdog::minutes(5, test);
+    let (mut state, mut random) = (State::new(), StdRng::seed_from_u64(seed(test)));
+    let mut server = Server::start(&[
+        "--segments",
+        "1",
+        "--log-file-mb",
+        "2",
+        "--max-value-mb",
+        "1",
+        "--metrics-listen",
+        "127.0.0.1:0",
+    ]);
+    load(&mut server.wire(), &mut state, &mut random, 0..4000, 500);
+    assert_eq!(server.wire().say("SAVE"), "+OK\\r\\n");
+    let image = files(&newest_checkpoint(server.data()), ".idx").remove(0);
+    for count in 1..=6 {
+        std::fs::OpenOptions::new().write(true).open(&image).unwrap().write_all_at(&[0; 4096], 4096).unwrap();
+        let info = || server.wire().say("INFO skink");
+        wait_until("the repair", || info().contains(&format!("repairs:index={count},segment=0,replica=0")), info);
+    }
+    let file = image.file_name().unwrap().to_str().unwrap();
+    for _ in 0..2 {
+        server.wait_for_info("ready", |ready| ready == 1);
+        let (info, history) = (server.wire().say("INFO skink"), server.wire().call(&[b"STATEMENT", b"SHOW HISTORY"]));
+        assert!(info.contains("alarms:\\r") && info.contains(&format!("last_repair_file:{file}")), "{info}");
+        let history = String::from_utf8(history).unwrap();
+        for (number, step) in (1..=6).flat_map(|number| [(number, "began"), (number, "finished")]) {
+            assert_eq!(history.matches(&format!("repair {number} (index) {step}: {file}")).count(), 1, "{history}");
+        }
+        let log = server.log();
+        let address = metrics_address(&log[log.rfind("metrics on").unwrap()..]).unwrap();
+        let ((_, metrics), (_, console)) = (get(&address, "GET", "/metrics"), get(&address, "GET", "/api/status"));
+        assert!(metrics.contains("skink_repairs_total{kind=\"index\"} 6\n"), "{metrics}");
+        assert!(metrics.contains(&format!("skink_last_repair_timestamp_seconds{{file=\"{file}\"}} 1")), "{metrics}");
+        assert_eq!(console.matches(file).count(), 6, "{console}");
+        server.stop();
+        server.restart();
+    }
+    assert_eq!(read_all(&server, &state).unwrap(), [""; 0]);
 }

@@ -74,8 +74,10 @@ function showReplicas({ replica, replicas, alarms }) {
   fill("replicas", replicas.map(row));
 }
 
+const describeRepair = ({ kind, file, finished }) => `${file} (${kind} ${finished ? "repaired" : "under repair"})`;
+
 /** Shows the signs of trouble and the alarms. Returns the color of the worst, if there is any. */
-function showTrouble({ recent, alarms, cluster_version, max_cluster_version, deliveries_open }) {
+function showTrouble({ recent, alarms, repairs, cluster_version, max_cluster_version, deliveries_open }) {
   const notices = alarms.map(({ replica, alarm, detail, action }) =>
     ["bad", `Replica ${replica}, ${alarm}:`, `${detail}. To fix it, ${action}.`]);
   const sign = (name, value, color, advice) => {
@@ -106,6 +108,8 @@ function showTrouble({ recent, alarms, cluster_version, max_cluster_version, del
     counter("Returned jobs", recent.deliveries_returned, "busy",
       "Their delivery was not confirmed, so they are back in their queues and may run twice."),
     counter("Dropped jobs", recent.deliveries_dropped, "bad", "They could not return: their key is no longer a list."),
+    counter("Repairs in the last day", repairs.length, "busy",
+      `Check the disk. Corrupt: ${repairs.map(describeRepair).join(", ")}.`),
   ]);
   fill("notices", notices.map(([color, title, text]) => notice(color, element("b", "", title), " ", text)));
   return ["bad", "busy"].find((worst) => notices.some(([color]) => color === worst));

@@ -1,7 +1,8 @@
-//! `skink demo`: demonstrates durability and recovery in about half a minute.
+//! `skink demo`: demonstrates durability, recovery and repair in about half a minute.
 //!
 //! ```text
-//! concurrent writes -> kill -9 -> restart: first correct reply, caught up -> check every acknowledged write
+//! concurrent writes -> kill -9 -> restart: first correct reply, caught up -> corrupt a segment: repaired
+//!                   -> check every acknowledged write
 //! ```
 //!
 //! The servers are child processes that use a temporary directory and free ports, so the demo sees what any client

@@ -72,7 +72,7 @@ pub enum Command {
     Upgrade(UpgradeArguments),
     /// Create a CA, and TLS certificates for replicas, servers and clients.
     Certs(CertsArguments),
-    /// Run three replicas under load, kill two of them in turn, and check that no write is lost.
+    /// Run three replicas under load, kill two in turn, corrupt one, and check that no write is lost.
     Demo(DemoArguments),
     /// Print a completion script for a command shell.
     Completions {

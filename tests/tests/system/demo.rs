@@ -74,13 +74,20 @@ fn run_cluster_demo(options: &[&str]) -> String {
     let text = run_demo(&[&["--keys", "16", "--seconds", "1"], options].concat());
     let round = ["load", "kill -9", "while it is down", "restart", "caught up"];
     let end = ["total load", "read back", "read back locally", "shut down (SIGTERM)", "verify replica 1"];
-    let steps =
-        [&["start cluster", "web consoles"], &round[..], &round, &end, &["verify replica 2", "verify replica 3"]]
-            .concat();
+    let repair = ["flip a bit", "detected", "repaired", "while it was repaired"];
+    let steps = [
+        &["start cluster", "web consoles"],
+        &round[..],
+        &round,
+        &repair,
+        &end,
+        &["verify replica 2", "verify replica 3"],
+    ]
+    .concat();
     assert_steps(&text, &steps);
     assert_steps(&text, &["kill -9 the leader", "kill -9 a follower"]);
     let summary = ["Summary", "load", "leader killed", "and restarted", "follower killed", "and restarted"];
-    assert_steps(&text, &[&["verify replica 3"], &summary[..]].concat());
+    assert_steps(&text, &[&["verify replica 3"], &summary[..], &["segment corrupted"]].concat());
     assert!(text.ends_with("\n\nEvery acknowledged write is present on every replica.\n"), "{text}");
     text
 }

@@ -1,11 +1,13 @@
-//! The cluster demo: three local replicas, two of which are killed in turn under load.
+//! The cluster demo: three local replicas, two of which are killed in turn under load, and one corrupted.
 //!
 //! ```text
 //! start three -> load -> kill -9 the leader, load continues -> restart it: first correct reply, caught up
 //!                     -> kill -9 a follower, load continues -> restart it: first correct reply, caught up
+//!                     -> flip a bit in a follower's segment file, load continues -> it repairs itself
 //!  -> stop the load -> read every key on every replica, linearizable and stale -> SIGTERM -> verify
 //! ```
 
+mod corruption;
 mod keep;
 mod load;
 mod members;
@@ -52,7 +54,8 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     })?;
     step("start cluster", &format!("all three replicas serving after {}", ms(started.elapsed())));
     step("web consoles", &members.consoles().join(" "));
-    let Outcome { mut ledgers, rounds: [leader, follower], writes } = load_and_kill(arguments, &mut members, signal)?;
+    let Outcome { mut ledgers, rounds: [leader, follower], repair, writes } =
+        load_with_faults(arguments, &mut members, signal)?;
     check_all(&members, &mut ledgers, signal)?;
     let started = Instant::now();
     members.stop()?;
@@ -69,6 +72,7 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         ("  and restarted", restart(leader)),
         ("follower killed", pause(follower)),
         ("  and restarted", restart(follower)),
+        ("segment corrupted", format!("repaired after {}, with no wrong answer", ms(repair))),
     ];
     summary(&findings, "Every acknowledged write is present on every replica.");
     if arguments.keep { keep::keep(&mut members, signal) } else { Ok(()) }
@@ -80,15 +84,21 @@ struct Outcome {
     ledgers: Vec<Ledger>,
     /// The rounds that killed the leader and a follower.
     rounds: [Round; 2],
+    /// The time from the corruption of a segment until its repair was durable.
+    repair: Duration,
     /// The number of writes and their rate, formatted.
     writes: String,
 }
 
-/// Runs the write load while killing two replicas in turn.
-fn load_and_kill(arguments: &DemoArguments, members: &mut Members, signal: &AtomicUsize) -> Result<Outcome, DemoError> {
+/// Runs the write load while killing two replicas in turn, and corrupting one.
+fn load_with_faults(
+    arguments: &DemoArguments,
+    members: &mut Members,
+    signal: &AtomicUsize,
+) -> Result<Outcome, DemoError> {
     let load = Load::new(members.addresses());
     let screen = Screen::new();
-    let (ledgers, rounds) = std::thread::scope(|scope| {
+    let (ledgers, (rounds, repair)) = std::thread::scope(|scope| {
         // Stops the threads on every exit from this scope.
         let _end = load.end_on_drop();
         let (shared, shown) = (&load, &screen);
@@ -101,13 +111,15 @@ fn load_and_kill(arguments: &DemoArguments, members: &mut Members, signal: &Atom
         scope.spawn(move || watch::watch(shared, shown));
         let seconds = Duration::from_secs(u64::from(arguments.seconds));
         let is_failed = || clients.iter().any(|client| client.is_finished());
-        let mut play = |victim| {
+        let play = |victim, members: &mut Members| {
             until(seconds, signal, &is_failed)?;
             round::play(victim, members, &load, &screen, signal, &is_failed)
         };
-        let rounds = play(Victim::Leader).and_then(|leader| {
-            let follower = play(Victim::Follower)?;
-            until(seconds / 2, signal, &is_failed).map(|()| [leader, follower])
+        let rounds = play(Victim::Leader, members).and_then(|leader| {
+            let follower = play(Victim::Follower, members)?;
+            until(seconds / 2, signal, &is_failed)?;
+            let repair = corruption::play(members, &load, &screen, signal, &is_failed)?;
+            Ok(([leader, follower], repair))
         });
         load.finish();
         if rounds.is_err() {
@@ -127,7 +139,7 @@ fn load_and_kill(arguments: &DemoArguments, members: &mut Members, signal: &Atom
     step("total load", &writes);
     let retried = load.pace.retried.load(Ordering::Relaxed);
     step("", &format!("{} writes were retried on another replica", thousands(retried)));
-    Ok(Outcome { ledgers, rounds, writes })
+    Ok(Outcome { ledgers, rounds, repair, writes })
 }
 
 /// Reads every key on every replica: first linearizably, then from local state once all replicas have caught up.

@@ -70,6 +70,9 @@ pub enum DemoError {
         /// Descriptions of the first few.
         examples: String,
     },
+    /// The segment file to corrupt cannot be read or written.
+    #[error("cannot corrupt a segment file")]
+    Corrupting(#[source] io::Error),
     /// The data directory cannot be verified.
     #[error("cannot verify the data directory")]
     Verify(#[source] Fault),

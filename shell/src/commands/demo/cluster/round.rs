@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 /// How long a replica stays down.
 const DOWNTIME: Duration = Duration::from_secs(3);
 /// Timeout for a restarted replica to answer or catch up, and for a leader election.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A key that the load never writes.
-const PROBE: &[u8] = b"demo:probe";
+pub const PROBE: &[u8] = b"demo:probe";
 
 /// The replica to kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +101,10 @@ pub fn play(
 }
 
 /// Returns the index of the replica to kill, and its last decided instance.
-fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(usize, u64), DemoError> {
+///
+/// # Errors
+/// Fails if no leader is elected.
+pub fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(usize, u64), DemoError> {
     let mut chosen = None;
     poll_until("no leader was elected", RECOVERY_TIMEOUT, signal, || {
         let replicas = members.ask()?;
@@ -115,7 +118,10 @@ fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result<(us
 }
 
 /// Writes the probe key through a running replica.
-fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -> Result<(), DemoError> {
+///
+/// # Errors
+/// Fails if the write is not acknowledged in time.
+pub fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -> Result<(), DemoError> {
     poll_until("the probe was not acknowledged", RECOVERY_TIMEOUT, signal, || {
         let mut client = Client::connect(load.address(member), TIMEOUTS)?;
         match client.request(&[b"SET", PROBE, value])? {
@@ -128,9 +134,22 @@ fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -
 }
 
 /// Reads the probe key from a restarted replica. Any value other than `written` is a stale read.
-fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -> Result<(), DemoError> {
+///
+/// # Errors
+/// Fails on such a read, or if the replica does not answer in time.
+pub fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -> Result<(), DemoError> {
     let mut client = Client::connect(load.address(member), demo::TIMEOUTS)?;
-    poll_until("the replica did not reply", RECOVERY_TIMEOUT, signal, || match client.request(&[b"GET", PROBE])? {
+    poll_until("the replica did not reply", RECOVERY_TIMEOUT, signal, || {
+        check_probe(client.request(&[b"GET", PROBE])?, member, written)
+    })
+}
+
+/// Checks a replica's reply to a read of the probe key. Returns `false` if the replica has refused the read.
+///
+/// # Errors
+/// Fails on any value other than `written`, and on a permanent error.
+pub fn check_probe(reply: Reply, member: usize, written: &str) -> Result<bool, DemoError> {
+    match reply {
         Reply::Bulk(value) if value == written.as_bytes() => Ok(true),
         Reply::Error(error) if is_not_ready(&error) => Ok(false),
         Reply::Error(error) => Err(DemoError::Unexpected { request: "GET", reply: error }),
@@ -139,7 +158,7 @@ fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -
             found: reply.to_string(),
             acknowledged: written.to_string(),
         }),
-    })
+    }
 }
 
 /// Polls `condition` until it returns true.

@@ -155,6 +155,14 @@ impl Server {
     pub fn kill9(&mut self) {
         let ended = self.child.try_wait().expect("a child can be watched");
         assert!(ended.is_none(), "the server ended by itself with {ended:?}; its log:\n{}", self.log());
+        self.kill9_if_alive();
+    }
+
+    /// Kills the server with SIGKILL, unless it has exited.
+    ///
+    /// # Panics
+    /// Panics on an OS error.
+    pub fn kill9_if_alive(&mut self) {
         self.child.kill().expect("a child can be killed");
         self.wait_for_end();
     }

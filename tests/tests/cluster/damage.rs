@@ -1,176 +1,198 @@
-//! Bit flips in a stopped replica's files. The replica must refuse to start, stop with a reason, or reply correctly,
-//! and must recover everything from its peers when restarted with an empty disk.
+//! Damage to the files of real replicas, which get no help except from a supervisor that restarts them.
+//!
+//! This file has what the tests share: a cluster with keys that never change, its supervisor, and its readers.
 
-use crate::SMALL;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
+mod matrix;
+mod segments;
+
+use crate::load::Stop;
+use skink_tests::cluster::{PATIENCE, REPLICAS, wait_until};
+use skink_tests::server::verify;
 use skink_tests::wire::request;
-use skink_tests::{Cluster, Server, Watchdog, Wire, seed};
-use std::collections::BTreeMap;
-use std::os::unix::fs::FileExt;
+use skink_tests::{Cluster, Wire};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-type State = BTreeMap<String, String>;
+/// Few segments, so that few keys give each an index image.
+const OPTIONS: &[&str] =
+    &["--segments", "2", "--log-file-mb", "2", "--max-value-mb", "1", "--checkpoint-seconds", "3600"];
+/// The number of keys that never change.
+const KEYS: usize = 4000;
+const KEYS_PER_REQUEST: usize = 200;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns the files below `folder` whose names end with `end` and that contain a nonzero byte.
-fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
-        let path = entry.path();
-        if entry.file_type().unwrap().is_dir() {
-            files.extend(self::files(&path, end));
-        } else if path.to_string_lossy().ends_with(end) && std::fs::read(&path).unwrap().iter().any(|byte| *byte != 0) {
-            files.push(path);
-        }
+fn key(number: usize) -> String {
+    format!("fixed:{number:04}")
+}
+
+fn value(number: usize) -> String {
+    format!("the value of key {number:04}, which never changes")
+}
+
+/// Writes the fixed keys, and saves them at all replicas.
+fn fill(cluster: &Cluster) {
+    let mut wire = cluster.wire(1);
+    for first in (0..KEYS).step_by(KEYS_PER_REQUEST) {
+        let pairs: Vec<String> = (first..first + KEYS_PER_REQUEST).flat_map(|it| [key(it), value(it)]).collect();
+        let words: Vec<&[u8]> =
+            std::iter::once("MSET").chain(pairs.iter().map(|it| &**it)).map(str::as_bytes).collect();
+        assert_eq!(wire.insist(&words), b"+OK\r\n");
     }
+    save_everywhere(cluster);
+}
+
+fn save_everywhere(cluster: &Cluster) {
+    let instance = cluster.checkpoint(1);
+    for replica in REPLICAS {
+        cluster.wait_for_info(replica, "checkpoint_instance", |own| own.parse().is_ok_and(|own: u64| own >= instance));
+    }
+}
+
+/// Reads some of the fixed keys, and returns whether the replica has answered. Panics on a wrong answer.
+fn read_from(wire: &mut Wire, first: usize) -> io::Result<bool> {
+    let keys: Vec<String> = (first..first + KEYS_PER_REQUEST).map(key).collect();
+    let words: Vec<&[u8]> = std::iter::once("MGET").chain(keys.iter().map(|it| &**it)).map(str::as_bytes).collect();
+    wire.try_send(&request(&words))?;
+    let reply = String::from_utf8_lossy(&wire.try_reply()?).into_owned();
+    if crate::client::is_refused(&reply) {
+        return Ok(false);
+    }
+    let values = (first..first + KEYS_PER_REQUEST).map(value).map(|value| format!("${}\r\n{value}\r\n", value.len()));
+    let mut rest = reply.strip_prefix(&format!("*{KEYS_PER_REQUEST}\r\n")).unwrap_or(&reply);
+    for (key, value) in keys.iter().zip(values) {
+        rest = rest.strip_prefix(&value).unwrap_or_else(|| panic!("a wrong answer for {key}: {rest:.300}"));
+    }
+    Ok(true)
+}
+
+/// Reads all fixed keys, and returns whether the replica has answered for each. Panics on a wrong answer.
+fn has_all_keys(cluster: &Cluster, replica: usize) -> bool {
+    let Ok(mut wire) = Wire::try_connect(&cluster.addresses().client(replica)) else { return false };
+    (0..KEYS).step_by(KEYS_PER_REQUEST).all(|first| read_from(&mut wire, first).unwrap_or(false))
+}
+
+/// Checks stale reads of the fixed keys at `address` while `action` runs.
+fn with_stale_reads<T>(address: &str, action: impl FnOnce() -> T) -> T {
+    let must_stop = AtomicBool::new(false);
+    let read = || -> io::Result<()> {
+        let mut wire = Wire::try_connect(address)?;
+        wire.try_send(&request(&[b"READONLY"]))?;
+        wire.try_reply()?;
+        for first in (0..KEYS).step_by(KEYS_PER_REQUEST).cycle().take_while(|_| !must_stop.load(Ordering::Relaxed)) {
+            read_from(&mut wire, first)?;
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let _stop = Stop(&must_stop);
+        scope.spawn(|| {
+            while read().is_err() && !must_stop.load(Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_millis(2));
+            }
+        });
+        action()
+    })
+}
+
+/// Sends a request on a new connection. Returns `None` if that fails.
+fn try_call(cluster: &Cluster, replica: usize, words: &[&[u8]]) -> Option<String> {
+    let mut wire = Wire::try_connect(&cluster.addresses().client(replica)).ok()?;
+    wire.try_send(&request(words)).ok()?;
+    String::from_utf8(wire.try_reply().ok()?).ok()
+}
+
+fn is_ready(cluster: &Cluster, replica: usize) -> bool {
+    cluster.info(replica, "ready").as_deref() == Some("1")
+}
+
+/// Returns how many repairs of a kind a replica has begun, or `None` if it does not answer.
+fn repairs(cluster: &Cluster, replica: usize, kind: &str) -> Option<u64> {
+    let counts = cluster.info(replica, "repairs")?;
+    counts.split(',').find_map(|count| count.strip_prefix(kind)?.strip_prefix('=')?.parse().ok())
+}
+
+/// Returns the files below `folder`, in order. Some may vanish meanwhile.
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut files: Vec<PathBuf> =
+        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
     files.sort();
     files
 }
 
-fn flip(file: &Path, random: &mut StdRng) {
-    let mut bytes = std::fs::read(file).unwrap();
-    // Zero bytes may be padding, which nothing depends on.
-    let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-    let at = used[random.random_range(0..used.len())];
-    bytes[at] ^= 1 << random.random_range(0..8);
-    eprintln!("a bit flips in {} at {at}", file.display());
-    // Write in place, so that all hard links see the change.
-    let mut open = std::fs::OpenOptions::new().write(true).open(file).unwrap();
-    std::io::Write::write_all(&mut open, &bytes).unwrap();
+/// Restarts the damaged replicas when they exit.
+struct Supervisor {
+    damaged: Vec<usize>,
+    restarts: usize,
 }
 
-fn load(wire: &mut Wire, state: &mut State, round: usize, numbers: std::ops::Range<usize>) {
-    for number in numbers.clone() {
-        let (key, value) = (format!("key:{number:04}"), format!("value of {number} in round {round}"));
-        wire.send(&request(&[b"SET", key.as_bytes(), value.as_bytes()]));
-        state.insert(key, value);
+impl Supervisor {
+    /// The number of restarts after which it gives up.
+    const MAX_RESTARTS: usize = 4;
+
+    fn of(damaged: &[usize]) -> Supervisor {
+        Supervisor { damaged: damaged.to_vec(), restarts: 0 }
     }
-    numbers.for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
-}
 
-/// Reads every key, checks each value, and returns the error replies. Returns `None` if the replica exits.
-fn read_all(server: &Server, state: &State) -> Option<Vec<String>> {
-    let mut wire = Wire::try_connect(server.address()).ok()?;
-    let mut errors = Vec::new();
-    for (key, value) in state {
-        wire.try_send(&request(&[b"GET", key.as_bytes()])).ok()?;
-        let reply = String::from_utf8(wire.try_reply().ok()?).unwrap();
-        if reply.starts_with("-TRYAGAIN the server is shutting down") {
-            return None;
-        }
-        if reply.starts_with('-') {
-            assert!(
-                ["-DAMAGED ", "-CLUSTERDOWN ", "-TRYAGAIN "].iter().any(|start| reply.starts_with(start)),
-                "{reply}"
-            );
-            errors.push(reply);
-            continue;
-        }
-        assert_eq!(reply, format!("${}\r\n{value}\r\n", value.len()), "{key}");
-    }
-    Some(errors)
-}
-
-/// Repeats `read_all` until it finds no errors or a corruption error: a replica must not refuse reads forever.
-fn read_all_once_it_answers(server: &mut Server, state: &State) -> Option<Vec<String>> {
-    for _ in 0..300 {
-        // It may be restarting within its process, to rebuild itself.
-        let errors = read_all(server, state).or_else(|| server.is_alive().then(|| vec!["no answer".into()]))?;
-        if errors.is_empty() || errors.iter().any(|error| error.starts_with("-DAMAGED ")) {
-            return Some(errors);
-        }
-        eprintln!("{} errors such as {}", errors.len(), errors[0]);
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
-    panic!("it neither answers nor stops: {}", server.log());
-}
-
-/// Flips a bit in a replica's file whose name ends with `end`, and checks that no wrong value is served.
-fn try_damage(cluster: &mut Cluster, state: &mut State, random: &mut StdRng, round: usize, end: &str) {
-    let damaged = round % 3 + 1;
-    let healthy = damaged % 3 + 1;
-    cluster.kill9(damaged);
-    // Write data that only the other replicas have.
-    load(&mut cluster.wire(healthy), state, round, 0..50);
-    let files = files(cluster.server(damaged).data(), end);
-    flip(&files[random.random_range(0..files.len())], random);
-    let before = cluster.server(damaged).log().len();
-    let outcome = match cluster.try_restart(damaged) {
-        Err(refusal) => {
-            assert!(matches!(refusal.status.code(), Some(1 | 3)), "{}: {}", refusal.status, refusal.text);
-            assert!(refusal.text.len() > 40, "it says why: {}", refusal.text);
-            format!("refused: {}", refusal.text.lines().last().unwrap_or_default())
-        }
-        Ok(()) => match read_all_once_it_answers(cluster.server_mut(damaged), state) {
-            Some(errors) if errors.is_empty() => "all answers were right".to_string(),
-            // The replica stops, because the cluster can continue without it.
-            Some(errors) => {
-                let status = cluster.server_mut(damaged).wait_for_end();
-                let log = cluster.server(damaged).log()[before..].to_string();
-                assert!(status.code() == Some(3) && log.contains("with an empty data directory"), "{status}: {log}");
-                format!("it stopped after {} errors such as {}", errors.len(), errors[0])
+    /// Supervises until `is_done`. Returns `false` if a replica keeps exiting.
+    fn try_until(&mut self, cluster: &mut Cluster, what: &str, mut is_done: impl FnMut(&Cluster) -> bool) -> bool {
+        let began = Instant::now();
+        loop {
+            for replica in REPLICAS {
+                if !cluster.server_mut(replica).is_alive() {
+                    assert!(self.damaged.contains(&replica), "the intact replica {replica} has exited");
+                    if self.restarts == Self::MAX_RESTARTS {
+                        return false;
+                    }
+                    self.restarts += 1;
+                    cluster.server_mut(replica).restart_without_waiting();
+                }
             }
-            None => {
-                let status = cluster.server_mut(damaged).wait_for_end();
-                let log = cluster.server(damaged).log()[before..].to_string();
-                assert!(status.code().is_some_and(|code| code > 0) && log.contains("damaged"), "{status}: {log}");
-                format!("it stopped with {status}: {}", log.lines().last().unwrap_or_default())
+            if is_done(cluster) {
+                return true;
             }
-        },
-    };
-    let log = cluster.server(damaged).log()[before..].to_string();
-    assert!(!log.contains("panicked at"), "{log}");
-    eprintln!("{end}: {outcome}");
-    // The healthy replicas are unaffected.
-    assert_eq!(read_all(cluster.server(healthy), state), Some(Vec::new()));
-    if cluster.server_mut(damaged).is_alive() {
-        cluster.kill9(damaged);
+            assert!(began.elapsed() < PATIENCE, "timed out waiting for {what}");
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
-    std::fs::remove_dir_all(cluster.server(damaged).data()).unwrap();
-    cluster.restart(damaged);
-    cluster.wait_for_info(damaged, "replica_state", |state| state == "serving");
-    let wait = || read_all(cluster.server(damaged), state).is_some_and(|errors| errors.is_empty());
-    skink_tests::cluster::wait_until("the replica to have everything again", wait, || cluster.server(damaged).log());
+
+    fn until(&mut self, cluster: &mut Cluster, what: &str, is_done: impl FnMut(&Cluster) -> bool) {
+        assert!(self.try_until(cluster, what, is_done), "a replica keeps exiting before {what}");
+    }
+
+    /// Supervises until all replicas are ready, and the damaged ones have no corrupt file. Files that nothing reads any
+    /// more disappear only with later checkpoints.
+    fn until_healed(&mut self, cluster: &mut Cluster) {
+        let damaged = self.damaged.clone();
+        let all_are_ready = |cluster: &Cluster| REPLICAS.into_iter().all(|replica| is_ready(cluster, replica));
+        let is_clean = |cluster: &Cluster, replica: usize| {
+            let verified = verify(cluster.server(replica).data());
+            if !verified.is_clean {
+                eprintln!("not yet: {}", verified.text.lines().last().unwrap_or_default());
+                try_call(cluster, replica, &[b"INCR", b"checkpoints"]);
+                try_call(cluster, replica, &[b"CHECKPOINT"]);
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            verified.is_clean
+        };
+        self.until(cluster, "the end of all repairs", |cluster| {
+            all_are_ready(cluster)
+                && damaged.iter().all(|replica| is_clean(cluster, *replica))
+                && all_are_ready(cluster)
+        });
+    }
 }
 
-#[test]
-#[ignore = "slow: restarts a replica for each corruption"]
-fn flipped_bit_is_never_served() {
-    let test = "flipped_bit_is_never_served";
-    let _watchdog = Watchdog::minutes(8, test);
-    let mut random = StdRng::seed_from_u64(seed(test));
-    let mut cluster = Cluster::start(SMALL);
-    let mut state = State::new();
-    load(&mut cluster.wire(1), &mut state, 0, 0..1000);
-    cluster.checkpoint(1);
-    load(&mut cluster.wire(2), &mut state, 0, 500..1500);
-    cluster.checkpoint(1);
-    load(&mut cluster.wire(3), &mut state, 0, 1400..1600);
-    let kinds = [".seg", ".log", ".seg", ".log", "MANIFEST", "facts", "LABEL", "FORMAT", ".log", ""];
-    for (round, end) in kinds.into_iter().enumerate() {
-        try_damage(&mut cluster, &mut state, &mut random, round, end);
-    }
-    cluster.finish();
-}
-
-/// Installation must detect the corruption, because the scrubber skips segments that are not installed.
-#[test]
-fn corrupt_unrequested_segment_stops_replica() {
-    let _watchdog = Watchdog::minutes(5, "corrupt_unrequested_segment_stops_replica");
-    let mut cluster = Cluster::start(SMALL);
-    load(&mut cluster.wire(1), &mut State::new(), 0, 0..100);
-    cluster.server_mut(1).stop();
-    for file in files(&cluster.server(1).data().join("segments"), ".seg") {
-        // In the header of the file.
-        std::fs::OpenOptions::new().write(true).open(file).unwrap().write_all_at(b"x", 2).unwrap();
-    }
-    let status = match cluster.try_restart(1) {
-        Ok(()) => cluster.server_mut(1).wait_for_end(),
-        Err(refusal) => refusal.status,
-    };
-    let log = cluster.server(1).log();
-    assert!(
-        status.code() == Some(3) && log.contains("corruption raised: a segment cannot be installed"),
-        "{status}: {log}"
-    );
+/// Replaces the data directory of a stopped replica with an empty one, as its last message must advise.
+fn rebuild_by_hand(cluster: &mut Cluster, replica: usize) {
+    let log = cluster.server(replica).log();
+    let end = log.lines().rev().take(4).collect::<String>();
+    assert!(end.contains("start this replica with an empty"), "{log}");
+    fs::remove_dir_all(cluster.server(replica).data()).unwrap();
+    cluster.restart(replica);
+    wait_until("the rebuild", || is_ready(cluster, replica), String::new);
 }

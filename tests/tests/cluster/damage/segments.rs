@@ -1,0 +1,245 @@
+//! The repair of segments: what operators see, kills during it, damage at all replicas, and its limit.
+
+use super::{
+    OPTIONS, Supervisor, files, fill, has_all_keys, is_ready, rebuild_by_hand, repairs, save_everywhere, try_call,
+    value, with_stale_reads,
+};
+use crate::load::Load;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::{Cluster, Release, Server, Watchdog, seed};
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+/// Flips a bit of `value` in a server's segment file, and returns the name of that file.
+fn flip(server: &Server, value: &str) -> String {
+    let found = files(&server.data().join("segments")).into_iter().rev().find_map(|path| {
+        let at = fs::read(&path).ok()?.windows(value.len()).position(|window| window == value.as_bytes())?;
+        Some((path, at))
+    });
+    let (path, at) = found.expect("a segment file has the value");
+    let file = fs::File::options().write(true).open(&path).unwrap();
+    file.write_all_at(&[value.as_bytes()[0] ^ 1], at as u64).unwrap();
+    path.file_name().unwrap().to_str().unwrap().to_string()
+}
+
+/// Returns the response of a server's metrics port, or `None` while that is closed.
+fn http(server: &Server, path: &str) -> Option<String> {
+    let log = server.log();
+    let address = log.rsplit_once("metrics on http://")?.1.split('/').next()?;
+    let (mut stream, mut response) = (TcpStream::connect(address).ok()?, String::new());
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").as_bytes()).ok()?;
+    stream.read_to_string(&mut response).ok().filter(|len| *len > 0).map(|_| response)
+}
+
+fn is_ok(response: &str) -> bool {
+    response.starts_with("HTTP/1.1 200 ")
+}
+
+/// Returns the events about repairs, oldest first, without their reasons.
+fn events(cluster: &Cluster, replica: usize) -> Vec<String> {
+    let details = cluster.show(replica, "HISTORY").into_iter().rev().map(|mut row| row.remove(5));
+    let repairs = details.filter(|detail| detail.starts_with("repair "));
+    repairs.map(|detail| detail.split(" is damaged").next().unwrap().to_string()).collect()
+}
+
+fn events_of_first_repair(file: &str) -> [String; 2] {
+    ["began", "finished"].map(|step| format!("repair 1 (segment) {step}: {file}"))
+}
+
+/// Starts a cluster in which the repair of a segment takes most of a second.
+fn start_with_slow_repairs() -> Cluster {
+    let cluster = Cluster::start(&[OPTIONS, &["--recovery-rate-mb", "8", "--metrics-listen", "127.0.0.1:0"]].concat());
+    crate::disks::fill(&mut cluster.wire(1), 0, 12);
+    fill(&cluster);
+    cluster
+}
+
+#[test]
+fn repair_is_visible_and_needs_no_supervisor() {
+    let _watchdog = Watchdog::minutes(5, "repair_is_visible_and_needs_no_supervisor");
+    let mut cluster = start_with_slow_repairs();
+    let damaged = cluster.leader();
+    let file = with_stale_reads(&cluster.addresses().client(damaged), || {
+        let file = flip(cluster.server(damaged), &value(7));
+        assert!(!has_all_keys(&cluster, damaged));
+        Supervisor::of(&[]).until(&mut cluster, "the repair", |cluster| {
+            assert!(http(cluster.server(damaged), "/live").is_none_or(|response| is_ok(&response)));
+            http(cluster.server(damaged), "/ready").is_some_and(|response| is_ok(&response))
+        });
+        file
+    });
+    // It was not ready before the repair was durable.
+    assert_eq!(cluster.info(damaged, "repairs").unwrap(), "index=0,segment=1,replica=0");
+    assert_eq!(cluster.info(damaged, "repairs_unfinished").unwrap(), "0");
+    cluster.server(damaged).assert_verifies();
+    for _ in 0..2 {
+        assert_eq!(events(&cluster, damaged), events_of_first_repair(&file));
+        let metrics = http(cluster.server(damaged), "/metrics").unwrap();
+        assert!(metrics.contains("skink_repairs_total{kind=\"segment\"} 1\n") && metrics.contains(&file), "{metrics}");
+        assert!(http(cluster.server(damaged), "/api/status").unwrap().contains(&file));
+        cluster.kill9(damaged);
+        cluster.restart(damaged);
+    }
+    wait_until("all keys", || has_all_keys(&cluster, damaged), String::new);
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow: the repair is throttled"]
+fn kills_during_a_repair_lose_nothing() {
+    let test = "kills_during_a_repair_lose_nothing";
+    let _watchdog = Watchdog::minutes(5, test);
+    let seed = seed(test);
+    let (mut cluster, mut random) = (start_with_slow_repairs(), StdRng::seed_from_u64(seed));
+    let (damaged, mut load) = (random.random_range(1..=3), Load::new(&cluster, 1, seed));
+    with_stale_reads(&cluster.addresses().client(damaged), || {
+        load.during(|progress| {
+            progress.wait_for(&REPLICAS, 20);
+            flip(cluster.server(damaged), &value(7));
+            // The limits cover the detection, the restart, the transfer and the checkpoint.
+            for limit_ms in [300, 600, 100, 1000, 2000] {
+                std::thread::sleep(Duration::from_millis(random.random_range(0..limit_ms)));
+                cluster.kill9(damaged);
+                cluster.server_mut(damaged).restart_without_waiting();
+            }
+            progress.wait_for(&others(damaged), 20);
+        });
+        Supervisor::of(&[]).until(&mut cluster, "the repair", |it| has_all_keys(it, damaged) && is_ready(it, damaged));
+    });
+    let events = events(&cluster, damaged);
+    assert_eq!(events, events_of_first_repair(&cluster.info(damaged, "last_repair_file").unwrap()));
+    load.check(&cluster);
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow: waits for the scrubber"]
+fn bad_bit_at_each_replica_is_repaired() {
+    let _watchdog = Watchdog::minutes(5, "bad_bit_at_each_replica_is_repaired");
+    let mut cluster = Cluster::start(&[]);
+    let keys = ["k0", "k1", "k2"];
+    keys.iter()
+        .for_each(|key| assert_eq!(cluster.wire(1).insist_on(&format!("SET {key} value-of-{key}")), "+OK\\r\\n"));
+    assert_eq!(cluster.wire(1).insist_on("SAVE"), "+OK\\r\\n");
+    let saved = cluster.server(1).info("last_checkpoint_instance");
+    REPLICAS
+        .into_iter()
+        .for_each(|it| cluster.server(it).wait_for_info("last_checkpoint_instance", |own| own >= saved));
+    REPLICAS
+        .into_iter()
+        .zip(keys)
+        .for_each(|(replica, key)| _ = flip(cluster.server(replica), &format!("value-of-{key}")));
+    // The scrubber finds some of the damage meanwhile, and execution the rest.
+    std::thread::sleep(Duration::from_secs(7));
+    let mut supervisor = Supervisor::of(&[]);
+    for key in keys {
+        let key = key.as_bytes();
+        let mut reply = None;
+        supervisor.until(&mut cluster, "an append", |cluster| {
+            let is_up = try_call(cluster, 1, &[b"GET", b"none"]).is_some_and(|reply| reply == "$-1\r\n");
+            reply = is_up.then(|| try_call(cluster, 1, &[b"APPEND", key, b"!"]));
+            reply.as_ref().is_some_and(|reply| !reply.as_deref().is_some_and(crate::client::is_refused))
+        });
+        let is_acknowledged = reply.flatten().is_some_and(|reply| reply == ":12\r\n");
+        let [old, new] =
+            [(11, ""), (12, "!")].map(|(len, end)| format!("${len}\r\nvalue-of-{}{end}\r\n", key.escape_ascii()));
+        for replica in REPLICAS {
+            supervisor.until(&mut cluster, "the value", |cluster| {
+                let reply = try_call(cluster, replica, &[b"GET", key]).filter(|it| !crate::client::is_refused(it));
+                reply.inspect(|reply| assert!(*reply == new || *reply == old && !is_acknowledged, "{reply}")).is_some()
+            });
+        }
+    }
+    Supervisor::of(&REPLICAS).until_healed(&mut cluster);
+    assert_eq!(REPLICAS.map(|it| cluster.info(it, "repairs").unwrap()), ["index=0,segment=1,replica=0"; 3]);
+    cluster.finish();
+}
+
+/// Execution meets all three bad bits in one command, so all replicas restart at once.
+#[test]
+fn bad_bits_that_stop_all_replicas_at_once_are_repaired() {
+    let _watchdog = Watchdog::minutes(5, "bad_bits_that_stop_all_replicas_at_once_are_repaired");
+    let mut cluster = Cluster::start(&["--log-file-mb", "2", "--max-value-mb", "1"]);
+    assert_eq!(cluster.wire(1).insist_on("MSET k1 value-1 k2 value-2 k3 value-3"), "+OK\\r\\n");
+    save_everywhere(&cluster);
+    REPLICAS.into_iter().for_each(|replica| _ = flip(cluster.server(replica), &format!("value-{replica}")));
+    try_call(&cluster, 1, &[b"BITOP", b"OR", b"all", b"k1", b"k2", b"k3"]);
+    for replica in REPLICAS {
+        Supervisor::of(&[]).until(&mut cluster, "the values", |cluster| {
+            let reply = try_call(cluster, replica, &[b"MGET", b"k1", b"k2", b"k3"]);
+            let right = "*3\r\n$7\r\nvalue-1\r\n$7\r\nvalue-2\r\n$7\r\nvalue-3\r\n";
+            reply.filter(|reply| !crate::client::is_refused(reply)).inspect(|reply| assert_eq!(reply, right)).is_some()
+        });
+    }
+    Supervisor::of(&REPLICAS).until_healed(&mut cluster);
+    cluster.finish();
+}
+
+/// Installation must detect the corruption, because the scrubber skips segments that are not installed.
+#[test]
+fn segments_that_nobody_asks_for_are_repaired() {
+    let _watchdog = Watchdog::minutes(5, "segments_that_nobody_asks_for_are_repaired");
+    let mut cluster = Cluster::start(OPTIONS);
+    fill(&cluster);
+    cluster.server_mut(1).stop();
+    for file in files(&cluster.server(1).data().join("segments")) {
+        // In the header of the file.
+        fs::File::options().write(true).open(file).unwrap().write_all_at(b"x", 2).unwrap();
+    }
+    cluster.restart(1);
+    Supervisor::of(&[1]).until_healed(&mut cluster);
+    assert!(repairs(&cluster, 1, "segment") == Some(2) && has_all_keys(&cluster, 1));
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow: repairs a segment four times"]
+fn disk_that_keeps_corrupting_stops_its_replica() {
+    let _watchdog = Watchdog::minutes(5, "disk_that_keeps_corrupting_stops_its_replica");
+    let mut cluster = Cluster::start(OPTIONS);
+    fill(&cluster);
+    for count in 1..=4 {
+        flip(cluster.server(1), &value(7));
+        let is_repaired = |cluster: &Cluster| repairs(cluster, 1, "segment") == Some(count) && is_ready(cluster, 1);
+        Supervisor::of(&[]).until(&mut cluster, "the repair", is_repaired);
+    }
+    let file = flip(cluster.server(1), &value(7));
+    assert_eq!(cluster.server_mut(1).wait_for_end().code(), Some(3));
+    let log = cluster.server(1).log();
+    assert!(
+        log.contains(&format!("the disk keeps corrupting data: 5 times in 24 hours, most recently in {file}")),
+        "{log}"
+    );
+    assert!(!Supervisor::of(&[1]).try_until(&mut cluster, "more exits", |cluster| is_ready(cluster, 1)));
+    assert_eq!(cluster.wire(2).insist_on("SET k v"), "+OK\\r\\n");
+    rebuild_by_hand(&mut cluster, 1);
+    assert!(has_all_keys(&cluster, 1));
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow, and builds the previous release"]
+fn previous_release_donates_a_segment_and_reads_the_history() {
+    let _watchdog = crate::upgrade::watchdog("previous_release_donates_a_segment_and_reads_the_history");
+    let mut cluster = Cluster::start_releases([Release::Previous; 3], OPTIONS);
+    let switch = |cluster: &mut Cluster, release: Release| {
+        cluster.server_mut(1).stop();
+        cluster.server_mut(1).set_release(release);
+        cluster.restart(1);
+        wait_until("all keys", || has_all_keys(cluster, 1) && is_ready(cluster, 1), String::new);
+    };
+    fill(&cluster);
+    switch(&mut cluster, Release::Current);
+    let file = flip(cluster.server(1), &value(7));
+    with_stale_reads(&cluster.addresses().client(1), || {
+        Supervisor::of(&[]).until(&mut cluster, "the repair", |it| has_all_keys(it, 1) && is_ready(it, 1));
+    });
+    switch(&mut cluster, Release::Previous);
+    assert_eq!(events(&cluster, 1), events_of_first_repair(&file));
+    cluster.finish();
+}

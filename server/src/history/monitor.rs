@@ -74,8 +74,8 @@ fn changes<T: PartialEq + Copy>(known: &mut T, new: T) -> bool {
     std::mem::replace(known, new) != new
 }
 
-/// Returns the events of a repair. A repair spans restarts, so they depend only on the repair log: every process derives
-/// the same ones.
+/// Returns the events of a repair. A repair spans restarts, so they depend only on the repair log: every process
+/// derives the same ones.
 fn repair_events(repair: &Repair) -> impl Iterator<Item = Event> {
     let Repair { number, kind, file, reason, began_ms, finished_ms } = repair;
     let event = |time_ms, detail| Event::new(Kind::Recovery, detail).at_time(time_ms);

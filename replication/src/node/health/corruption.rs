@@ -10,7 +10,7 @@
 //!
 //! In `Found`, the replica still serves every key that it can read. It leaves that state only if another replica
 //! serves, so corruption that no repair can fix never takes the last one out of service. The [repair
-//! log](crate::repair_log) carries the finding across the restart. It also gets the indexes that the engine has rebuilt.
+//! log](crate::repair_log) carries the finding across the restart. It also records rebuilt indexes.
 
 use crate::constants::timeouts::{ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS, REPAIR_LOG_RETRY_TICKS};
 use crate::core::Core;
@@ -49,7 +49,7 @@ pub(crate) struct Corruption {
     log: RepairLog,
     /// The last tick at which the cluster needed this replica.
     needed_at: u64,
-    /// The corruption of the rebuilt indexes that the log does not have yet, and the tick of the next attempt to add it.
+    /// The corruption of the rebuilt indexes that the log does not have yet, and the tick of the next attempt.
     unrecorded: (Vec<Fault>, u64),
 }
 

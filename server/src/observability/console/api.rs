@@ -52,7 +52,10 @@ fn table(server: &ServerContext, topic: ShowTopic) -> Value {
 fn repairs(replica: &Replica) -> Value {
     let since_ms = replica.cluster_time().saturating_sub(INCIDENT_PERIOD).as_millis();
     let is_shown = |repair: &&Repair| repair.finished_ms.is_none() || u128::from(repair.began_ms) >= since_ms;
-    let describe = |repair: &Repair| json!({ "kind": repair.kind.name(), "file": repair.file, "finished": repair.finished_ms.is_some() });
+    let describe = |Repair { kind, file, finished_ms, .. }: &Repair| {
+        let is_finished = finished_ms.is_some();
+        json!({ "kind": kind.name(), "file": file, "finished": is_finished })
+    };
     replica.repairs().repairs().rev().filter(is_shown).map(describe).collect()
 }
 

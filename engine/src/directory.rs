@@ -416,16 +416,11 @@ impl Directory {
                 }
                 // These are created on demand.
                 _ if name == "images" || name == "catalog" => {}
+                // Startup fills it from the checkpoint.
+                Err(_) if name == "segments" => {}
                 Ok(_) => {
                     return Err(refused(format!(
                         "{} is a link or a file, and must be a folder; replace it with the folder itself",
-                        folder.display()
-                    )));
-                }
-                Err(_) if name == "segments" => {
-                    return Err(refused(format!(
-                        "{} is missing: the data directory was partly deleted; create it as an empty folder, and the \
-                         server fills it from the checkpoint",
                         folder.display()
                     )));
                 }

@@ -118,17 +118,21 @@ impl RepairLog {
         self.counts[kind as usize]
     }
 
+    /// Returns whether the file that `fault` names has an unfinished repair of this kind.
+    pub fn is_repairing(&self, kind: RepairKind, fault: &Fault) -> bool {
+        self.unfinished().any(|repair| repair.kind == kind && repair.file == file_of(fault))
+    }
+
     /// Records the start of a repair of the file that `fault` names, unless it is being repaired already.
     pub fn begin(&mut self, kind: RepairKind, fault: &Fault, now_ms: u64) {
-        let (file, reason) = match fault {
-            Fault::Corrupt { path, offset, what } => {
-                (path.file_name().unwrap_or_default().to_string_lossy().into(), format!("at offset {offset}: {what}"))
-            }
-            fault => (String::new(), fault.without_advice()),
-        };
-        if self.unfinished().any(|repair| repair.kind == kind && repair.file == file) {
+        if self.is_repairing(kind, fault) {
             return;
         }
+        let file = file_of(fault);
+        let reason = match fault {
+            Fault::Corrupt { offset, what, .. } => format!("at offset {offset}: {what}"),
+            fault => format!("as found when {}", fault.without_advice()),
+        };
         let is_first = self.since_verified.is_empty();
         let segment = file.split('.').next().unwrap_or_default();
         let is_repeated = !self.since_verified.insert(format!("{kind} {segment}"));
@@ -183,6 +187,15 @@ impl RepairLog {
             last.file,
             last.reason
         )))
+    }
+}
+
+fn file_of(fault: &Fault) -> String {
+    match fault {
+        Fault::Corrupt { path, .. } | Fault::Io { path, .. } => {
+            path.file_name().unwrap_or_default().display().to_string()
+        }
+        _ => String::new(),
     }
 }
 

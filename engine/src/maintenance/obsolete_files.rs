@@ -82,6 +82,11 @@ pub(crate) fn reconcile_segments(
     let here = || manifest.files().filter(|(id, _)| !place.backup_backed.has(*id));
     let mut missing: hashbrown::HashSet<String, std::hash::RandomState> =
         here().map(|(id, cut)| Place::segment_name(id, cut.generation)).collect();
+    if disk.metadata(folder).is_err() {
+        let root = folder.parent().unwrap_or(folder);
+        disk.create_folder(folder).map_err(Fault::io("creating", folder))?;
+        disk.sync_folder(root).map_err(Fault::sync(root))?;
+    }
     let (mut obsolete_files, mut in_the_way) = (ObsoleteFiles::default(), Vec::new());
     for name in disk.list(folder).map_err(Fault::io("listing", folder))? {
         if missing.remove(&name) {

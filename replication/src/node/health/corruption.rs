@@ -192,6 +192,10 @@ impl Corruption {
     pub(crate) fn on_found(&mut self, core: &Core, fault: Fault) {
         let checkpoints = core.cx.engine.checkpoints();
         let Some(segment) = checkpoints.damaged_segment(&fault).filter(|_| can_repair(core)) else { return };
+        // A backup can still read the damaged checkpoint.
+        if matches!(self.state, State::Repairing) && self.log.is_repairing(RepairKind::Segment, &fault) {
+            return;
+        }
         match &mut self.state {
             State::Found { faults, .. } if faults.iter().any(|it| checkpoints.damaged_segment(it) == Some(segment)) => {
             }

@@ -142,9 +142,8 @@ fn partially_deleted_directory_is_refused() {
     let (in_segments, in_checkpoint) = (format!("segments/{segment}"), format!("{newest}/{segment}"));
     let log = files(&data.join("log"), "0.log");
     assert!(!log.is_empty());
-    let cases: [(&[&str], &[&str]); 8] = [
+    let cases: [(&[&str], &[&str]); 7] = [
         (&["FORMAT"], &["FORMAT is missing", in_part, "restore it from a backup"]),
-        (&["segments"], &["segments is missing", in_part, "create it as an empty folder"]),
         (&["checkpoints"], &["checkpoints is damaged", "the folder is missing", in_part, "restore a backup"]),
         (&["log"], &["log is damaged", "the folder is missing", in_part, "--accept-data-loss"]),
         (&["checkpoints/*"], &["holds no checkpoint", in_part]),

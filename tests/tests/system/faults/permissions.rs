@@ -134,8 +134,6 @@ fn access_errors_are_not_reported_as_corruption() {
 
     // The checkpoint has links to all of these files.
     fs::remove_dir_all(data.join("segments")).unwrap();
-    assert_no_alarm(machine.shell(SERVICE, &data, "GET k"), "create it as an empty folder");
-    machine.service_folder("data/segments");
     machine.assert_usable(&data);
 }
 

@@ -25,6 +25,8 @@ const HEALING_MS: u64 = 40_000;
 #[derive(Debug, Default)]
 struct Seen {
     segment_repairs: u64,
+    /// Parts of segments that were sent from checkpoints.
+    copied_parts: u64,
     during_handoff: u64,
     during_repair: u64,
     during_checkpoint: u64,
@@ -54,12 +56,12 @@ impl World {
         }
     }
 
-    /// Damages one of a machine's files whose name begins with `prefix`.
-    fn damage_file(&mut self, at: usize, prefix: &str) -> Result<(), String> {
+    /// Damages one of a machine's files whose name has this prefix and one of these extensions.
+    fn damage_file(&mut self, at: usize, prefix: &str, extensions: &[&str]) -> Result<(), String> {
         let disk = self.machines[at].disk.clone();
         let is_meant = |path: &PathBuf| {
             let name = path.file_name().unwrap().to_string_lossy();
-            name.starts_with(prefix) && (name.ends_with(".seg") || name.ends_with(".idx"))
+            name.starts_with(prefix) && extensions.iter().any(|extension| name.ends_with(extension))
         };
         let paths: Vec<PathBuf> = disk.paths().into_iter().filter(is_meant).collect();
         let Some(path) = paths.get(self.random.damage.below(paths.len().max(1) as u64) as usize) else { return Ok(()) };
@@ -138,12 +140,23 @@ impl World {
                 seen.during_repair += u64::from(is_repairing);
                 seen.during_handoff += u64::from(is_receiving && !is_repairing);
                 seen.during_checkpoint += u64::from(is_saving);
-                self.damage_file(victim, "")?;
+                self.damage_file(victim, "", &["seg", "idx"])?;
             } else if self.random.damage.below(100) == 0 && self.scrub(victim) && self.have_saved_all() {
                 victim = (victim + 1) % members;
             }
         }
         Ok(())
+    }
+
+    /// Damages a segment. In half of the runs execution meets that at once, so that no replica can be a donor.
+    fn damage_segment(&mut self, at: usize, segment: usize) -> Result<(), String> {
+        self.damage_file(at, &format!("{segment:04}."), &["seg"])?;
+        let Some(process) = self.machines[at].process.as_ref().filter(|_| self.plan.seed % 4 < 2) else {
+            return Ok(());
+        };
+        let checkpoints = process.engine.checkpoints();
+        let verified = checkpoints.verify_segment(checkpoints.last_checkpoint(), SegmentId(segment as u16));
+        verified.or_else(|fault| self.failed(at, &fault))
     }
 
     /// Damages another segment at each replica, as soon as all have the same checkpoint.
@@ -154,7 +167,7 @@ impl World {
         };
         for _ in 0..HEALING_MS / 10 {
             if (0..self.machines.len()).all(|at| newest(self, at).is_some() && newest(self, at) == newest(self, 0)) {
-                return (0..self.machines.len()).try_for_each(|at| self.damage_file(at, &format!("{:04}.", at % 4)));
+                return (0..self.machines.len()).try_for_each(|at| self.damage_segment(at, at % 4));
             }
             self.run_for(10)?;
         }
@@ -169,6 +182,7 @@ impl World {
         self.await_healthy()?;
         let nodes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         seen.segment_repairs += nodes.map(|it| it.node.repairs().count(RepairKind::Segment)).sum::<u64>();
+        seen.copied_parts += self.copied_parts;
         // Checkpoints that no restart would use may still be damaged.
         self.plan.faulty_ms = 0;
         self.run()
@@ -191,8 +205,9 @@ fn clusters_repair_damaged_segments_by_themselves() {
         result.unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_FIRST={} SKINK_SIM_COUNT=1", plan.seed));
         println!("seed {}: {seen:?}", plan.seed);
         let is_covered =
-            ![seen.segment_repairs, seen.during_handoff, seen.during_repair, seen.during_checkpoint].contains(&0);
-        if count.is_none() && runs >= 6 && is_covered {
+            ![seen.segment_repairs, seen.copied_parts, seen.during_handoff, seen.during_repair, seen.during_checkpoint]
+                .contains(&0);
+        if count.is_none() && runs >= 4 && is_covered {
             return;
         }
     }

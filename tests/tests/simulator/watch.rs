@@ -13,7 +13,7 @@ use skink_engine::command::{Command, Context, Put, PutMode};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use skink_engine::wal::BodyReader;
-use skink_replication::node::message::PeerMessage;
+use skink_replication::node::message::{PeerMessage, SegmentCopy};
 use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::types::wire::WireVersion;
 use std::sync::Arc;
@@ -83,6 +83,8 @@ impl World {
         // These are the only messages that carry prose.
         let has_text = matches!(message, PeerMessage::ChangeRefused { .. } | PeerMessage::Script(_));
         self.hash.add((at, to, (!has_text).then_some(bytes)));
+        self.copied_parts +=
+            u64::from(matches!(message, PeerMessage::SegmentCopy(SegmentCopy::Answer { part: Some(_), .. })));
         if let PeerMessage::Payload { id, bytes } = &message {
             self.payloads.entry(*id).or_insert_with(|| bytes.clone());
         }

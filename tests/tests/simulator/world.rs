@@ -115,6 +115,8 @@ pub struct World {
     pub sync_losses: u64,
     /// Files that merges have saved in the archives.
     pub merged_spans: usize,
+    /// Parts of segments that replicas have sent from their checkpoints, for a repair.
+    pub copied_parts: u64,
     /// Number of graceful shutdowns.
     pub stops: u64,
     pub finalization: Finalization,
@@ -154,6 +156,7 @@ impl World {
             last_loss: None,
             sync_losses: 0,
             merged_spans: 0,
+            copied_parts: 0,
             stops: 0,
             finalization: Finalization::default(),
             trace: None,

@@ -18,7 +18,7 @@ pub(crate) use holds::held_instances;
 pub use images::Images;
 pub(crate) use pinned::block_hash;
 pub use pinned::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED, PinnedCheckpoint};
-pub(crate) use repair::missing_as_corrupt;
+pub(crate) use repair::lost_as_corrupt;
 pub(crate) use retention::Retention;
 pub(crate) use write::BackgroundWork;
 pub use write::{CheckpointInfo, Cut};

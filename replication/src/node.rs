@@ -758,8 +758,11 @@ impl Node {
     }
 
     /// Handles corruption that a read or background work has found. A member of a cluster repairs a segment as soon as
-    /// a peer can help; see [`Node::wants_restart`].
+    /// a peer can help; see [`Node::wants_restart`]. Any replica replaces a manifest, without which it could not restart.
     pub fn on_corruption(&mut self, fault: Fault) {
+        if self.core.cx.engine.checkpoints().is_of_newest_manifest(&fault) {
+            return self.checkpoints.cut_between_markers(&mut self.core);
+        }
         self.health.corruption.on_found(&self.core, fault);
     }
 

@@ -3,7 +3,7 @@
 //! The donor sends the manifest and each segment file up to its length in the cut. Index images are not sent; the
 //! receiver builds its own.
 
-use super::missing_as_corrupt;
+use super::lost_as_corrupt;
 use super::retention::{CheckpointFolder, RetainedCheckpoint, Retention};
 use crate::directory::manifest::Manifest;
 use crate::env::Environment;
@@ -93,7 +93,7 @@ impl PinnedCheckpoint {
             )));
         };
         let len = (cut.length - offset).min(BLOCK_LEN).min(len as u64) as usize;
-        let (path, file) = self.open(&Place::segment_name(segment, cut.generation)).map_err(missing_as_corrupt)?;
+        let (path, file) = self.open(&Place::segment_name(segment, cut.generation)).map_err(lost_as_corrupt)?;
         let mut bytes = vec![0; len];
         match file.read_exact_at(&mut bytes, offset) {
             Ok(()) => Ok(bytes),

@@ -19,11 +19,14 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// Reports a file that does not exist as corruption.
-pub(crate) fn missing_as_corrupt(fault: Fault) -> Fault {
+/// Reports a file that does not exist, or that the disk cannot read, as corruption.
+pub(crate) fn lost_as_corrupt(fault: Fault) -> Fault {
     match fault {
         Fault::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
             Fault::corrupt(&path, 0, "the file is missing")
+        }
+        Fault::Io { ref path, ref source, .. } if fault.is_lost_data() => {
+            Fault::corrupt(path, 0, format!("the disk cannot read it: {source}"))
         }
         fault => fault,
     }
@@ -42,6 +45,12 @@ impl Checkpoints {
         let is_own = path.starts_with(directory.segments()) || path.starts_with(directory.checkpoints());
         let (index, _) = names::numbers_of_segment(path.file_name()?.to_str()?)?;
         self.store.segments().get(index).filter(|_| is_own).map(|segment| segment.id())
+    }
+
+    /// Returns whether a fault is the corruption of the newest checkpoint's manifest. Another checkpoint replaces it.
+    pub fn is_of_newest_manifest(&self, fault: &Fault) -> bool {
+        let manifest = Manifest::path(&Manifest::folder(&self.data.directory.checkpoints(), self.last_checkpoint()));
+        matches!(fault, Fault::Corrupt { path, .. } if *path == manifest)
     }
 
     /// Returns the instances of the checkpoints from which a restart can recover, newest first.
@@ -78,7 +87,7 @@ impl Checkpoints {
             match self.data.disk().metadata(&path) {
                 _ if cut.length == 0 || place.backup_backed.has(segment.id()) => None,
                 Ok(metadata) => (metadata.len < cut.length).then(|| too_short(&path, metadata.len, cut.length)),
-                Err(error) => Some(missing_as_corrupt(Fault::io("inspecting", &path)(error))),
+                Err(error) => Some(lost_as_corrupt(Fault::io("inspecting", &path)(error))),
             }
         };
         let faults = self.store.segments().iter().zip(cuts.iter()).filter_map(check);
@@ -99,7 +108,7 @@ impl Checkpoints {
         };
         let verify = |path: &Path| check_segment_file(place, id, cut, path, &mut |_| Ok(()));
         let name = Place::segment_name(id, cut.generation);
-        verify(&checkpoint.folder.path().join(&name)).map_err(missing_as_corrupt)?;
+        verify(&checkpoint.folder.path().join(&name)).map_err(lost_as_corrupt)?;
         // Startup prefers this name. In a copy of a data directory, it may belong to another file.
         let current = place.folder.join(&name);
         if disk.metadata(&current).is_ok() { verify(&current) } else { Ok(()) }

@@ -142,6 +142,19 @@ fn startup_repairs_missing_and_truncated_segments() {
 }
 
 #[test]
+fn corrupt_manifest_is_replaced_without_a_restart() {
+    let mut cluster = saved(RecoveryMode::Handoff);
+    let is_manifest = |path: &PathBuf| path.ends_with("MANIFEST");
+    let newest = cluster.disk(3).paths().into_iter().filter(is_manifest).max().unwrap();
+    cluster.disk(3).flip_bit(&newest, 30, 0).unwrap();
+    let node = cluster.node(3);
+    let fault = node.core.cx.engine.checkpoints().newest_checkpoint().map(drop).unwrap_err();
+    node.on_corruption(fault);
+    cluster.until("it is replaced", |cluster| cluster.node(3).core.cx.engine.checkpoints().newest_checkpoint().is_ok());
+    assert_eq!(cluster.began_again, []);
+}
+
+#[test]
 fn replica_keeps_its_vote_during_the_repair() {
     let mut cluster = saved(RecoveryMode::Handoff);
     let key = key_in(&mut cluster, 0, 0);

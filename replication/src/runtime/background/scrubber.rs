@@ -18,6 +18,11 @@ impl Worker {
         self.scrub_segment = segment + 1;
         let bytes = engine.store().segment_cuts()[segment].length;
         self.scrub_due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        // Once in each pass, read the manifest that a restart would need.
+        let manifest = if segment == 0 { engine.checkpoints().newest_checkpoint().map(drop) } else { Ok(()) };
+        if let Err(fault @ Fault::Corrupt { .. }) = manifest {
+            self.shared.report_corruption("the scrubber found corruption", fault);
+        }
         match engine.maintenance().scrub(segment) {
             // The scrubber skips segments that are not installed, such as those that could not be.
             Ok(()) if engine.store().installed_count() == engine.store().segment_count() => {

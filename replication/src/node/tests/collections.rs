@@ -226,10 +226,10 @@ fn node_that_the_donor_lacks_is_corruption() {
         core.cx.engine.store().handoff_receiver().disown(&nodes, core.executed().revision(0)).unwrap();
     }
     restart(&mut cluster);
-    cluster.faults.insert(super::cluster::id(3), None);
     cluster.submit(3, vec![LocalCommand { command: get("new"), is_ordered: false, stopwatch: None }]);
-    cluster.until("it stops", |cluster| !cluster.runs(3));
-    assert!(cluster.faults.values().flatten().any(|fault| fault.contains("T2")), "{:?}", cluster.faults);
+    cluster.until("it restarts", |cluster| cluster.began_again == [3]);
+    let repairs = cluster.node(3).repairs();
+    assert!(repairs.repairs().any(|repair| repair.reason.contains("T2")), "{repairs:?}");
 }
 
 #[test]

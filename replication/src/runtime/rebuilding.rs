@@ -1,4 +1,4 @@
-//! Drives a member's [rebuild](crate::recovery::rebuild): asks the peers until it may begin, and completes it.
+//! Drives a member's [rebuild]: asks the peers until it may begin, and completes it.
 
 use super::advice::REBUILD_BY_HAND;
 use super::background::BackgroundJob;

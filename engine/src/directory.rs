@@ -562,7 +562,7 @@ impl Directory {
     }
 
     /// Returns the path of the WAL's watermark. It is in the catalog's folder, where release 0.4.0 ignores it.
-    pub(crate) fn watermark(&self) -> PathBuf {
+    pub fn watermark(&self) -> PathBuf {
         self.catalog().join("watermark")
     }
 

@@ -66,11 +66,12 @@ pub use restore::{
 
 use crate::backup::archive::Archive;
 use crate::command::{ClusterVersion, Command, NotFinalized};
+use crate::directory::catalog::Catalog;
 use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::wal::LogFiles;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The state of one replica.
 pub struct Engine {
@@ -83,6 +84,7 @@ pub struct Engine {
     archive: Arc<Archive>,
     backups: Arc<Backups>,
     maintenance: Maintenance,
+    catalog: OnceLock<Catalog>,
 }
 
 impl Engine {
@@ -92,6 +94,18 @@ impl Engine {
     #[inline]
     pub fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    /// Returns the catalog. It is read only once, so a write after damage to its file restores every entry.
+    ///
+    /// # Errors
+    /// Those of [`Catalog::open`].
+    pub fn catalog(&self) -> Result<&Catalog, Fault> {
+        if let Some(catalog) = self.catalog.get() {
+            return Ok(catalog);
+        }
+        let catalog = Catalog::open(self.environment(), &self.directory().catalog())?;
+        Ok(self.catalog.get_or_init(|| catalog))
     }
 
     /// Returns the account of the disk's free space.

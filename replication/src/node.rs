@@ -121,11 +121,11 @@ impl Node {
         let (is_complete, missing) = (opened.check_complete(), std::mem::take(&mut opened.missing));
         let cx = Context::new(membership.own, membership.incarnation, options, engine);
         let (catalog, manifest) = (cx.catalog()?, &opened.manifest);
-        rollback_detection::check(&catalog, cx.id)?;
-        check_not_diverged(&catalog)?;
+        rollback_detection::check(catalog, cx.id)?;
+        check_not_diverged(catalog)?;
         let (checkpoint, mut checkpoints) = (manifest.instance, Checkpoints::new(manifest));
         let path = cx.engine.directory().catalog();
-        let fast_forward = FastForward::load(&catalog, checkpoint).map_err(|what| Fault::corrupt(&path, 0, what))?;
+        let fast_forward = FastForward::load(catalog, checkpoint).map_err(|what| Fault::corrupt(&path, 0, what))?;
         let (progress, encoded) = match &fast_forward {
             Some((fast_forward, _)) => (fast_forward.progress(), &fast_forward.ordering),
             None => (Progress::at(manifest), &manifest.ordering),
@@ -135,7 +135,7 @@ impl Node {
         let is_placeholder = manifest.settings.is_none() && fast_forward.is_none();
         let log_position = fast_forward.as_ref().map(|(_, log_position)| *log_position);
         let start = StartPoint { progress: &progress, metadata, log_position };
-        let ordering = Ordering::open(&cx, opened, &catalog, membership, start)?;
+        let ordering = Ordering::open(&cx, opened, catalog, membership, start)?;
         let mut core = Core::new(cx, ordering, progress);
         if is_placeholder {
             core.execution.await_state();

@@ -367,7 +367,7 @@ impl Replica {
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());
         if let Some(cluster_identity) = &mut cluster_identity {
-            cluster_identity.is_made(&environment, root)?;
+            cluster_identity.record_creation(&engine)?;
         }
         let node_options = cluster::node_options(&options, engine.format().log_file_len);
         let mut node = Node::start(Arc::clone(&engine), opened, &membership, node_options)?;

@@ -29,6 +29,7 @@ use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
 use crate::files;
+use crate::key::SegmentId;
 use crate::pacing::disk_space::DiskSpace;
 use crate::position::Instance;
 use crate::segment::Place;
@@ -52,7 +53,7 @@ const NEW_BASE: &str = "base.new";
 /// The extension of a base that is being removed.
 const OLD: &str = "old";
 
-/// The archive of a data directory. The background thread extends and trims it; backups set corrupt parts aside.
+/// The archive of a data directory. The background thread extends, trims and scrubs it.
 pub struct Archive {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
@@ -68,6 +69,8 @@ pub struct Archive {
     is_read: AtomicBool,
     /// Cloned by each pin.
     pins: Arc<()>,
+    /// The segments to verify ahead of the scrubber.
+    suspects: Mutex<BTreeSet<SegmentId>>,
 }
 
 struct Upkeep {
@@ -100,8 +103,8 @@ impl Archive {
         checkpoints: Arc<Checkpoints>,
     ) -> Archive {
         let folder = data.directory.archive();
-        let (retention, timeline, upkeep, is_read) = Default::default();
-        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins: Arc::default() }
+        let (retention, timeline, upkeep, is_read, pins, suspects) = Default::default();
+        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins, suspects }
     }
 
     /// Sets how far back restores must reach. With `None`, the default, an existing archive neither grows nor expires.
@@ -150,6 +153,11 @@ impl Archive {
 
     /// Performs one step of adding a base or removing history, and returns whether there may be more.
     pub(crate) fn maintain(&self) -> bool {
+        let suspect = self.suspects.lock().pop_first();
+        if let Some(id) = suspect {
+            self.scrub(id);
+            return true;
+        }
         let step = self.locked(|upkeep| {
             if self.remove_garbage(upkeep)? || self.give_up_space(upkeep)? {
                 return Ok(true);
@@ -187,6 +195,11 @@ impl Archive {
         let (mut timeline, damage) = Timeline::read(disk, &self.folder)?;
         for fault in damage {
             tracing::warn!(%fault, "a file of the archive is unusable, which leaves a gap in the restorable history");
+            if let Fault::Corrupt { path, .. } = &fault
+                && let Err(fault) = self.rename_corrupt(path)
+            {
+                tracing::warn!(%fault, "failed to maintain the archive");
+            }
         }
         if let Err(fault) = self.remove_covered(&mut timeline.spans) {
             tracing::warn!(%fault, "failed to remove redundant files of the archive");

@@ -48,6 +48,28 @@ impl Catalog {
         Ok(Catalog { environment: environment.clone(), path, facts: Mutex::new(facts) })
     }
 
+    /// Checks that the catalog in `folder` has its file.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Corrupt`] if it is missing. Also fails on an IO error.
+    pub fn check_exists(environment: &Environment, folder: &Path) -> Result<(), Fault> {
+        let path = path_in(folder);
+        match environment.disk.metadata(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(Fault::corrupt(&path, 0, "the file is missing"))
+            }
+            result => result.map(drop).map_err(Fault::io("inspecting", &path)),
+        }
+    }
+
+    /// Durably creates the file if it is missing.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub fn ensure_file(&self) -> Result<(), Fault> {
+        if self.environment.disk.metadata(&self.path).is_ok() { Ok(()) } else { self.change(|_| ()) }
+    }
+
     /// Returns the entry called `name`, if it exists.
     pub fn get(&self, name: &str) -> Option<Vec<u8>> {
         self.facts.lock().get(name).cloned()

@@ -18,7 +18,7 @@ use crate::store::Store;
 use crate::wal::{LogScan, LogWriter};
 use parking_lot::Mutex;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// With fewer free bytes than this, startup removes obsolete files before it continues.
 const MIN_FREE_AT_STARTUP: u64 = 256 << 20;
@@ -173,7 +173,8 @@ impl Engine {
             backups: backups.clone(),
         };
         let maintenance = Maintenance::new(components, obsolete_files);
-        let engine = Engine { data, store, space, debt, checkpoints, receiver, archive, backups, maintenance };
+        let catalog = OnceLock::new();
+        let engine = Engine { data, store, space, debt, checkpoints, receiver, archive, backups, maintenance, catalog };
         Ok((engine, Opened { manifest, log, writer, missing }))
     }
 }

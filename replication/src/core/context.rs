@@ -85,9 +85,9 @@ impl Context {
         self.engine.store().backup_backed_count() > 0
     }
 
-    /// Opens the catalog of the data directory.
-    pub(crate) fn catalog(&self) -> Result<Catalog, Fault> {
-        Catalog::open(self.engine.environment(), &self.engine.directory().catalog())
+    /// Returns the catalog of the data directory.
+    pub(crate) fn catalog(&self) -> Result<&Catalog, Fault> {
+        self.engine.catalog()
     }
 
     /// Requests another cycle right after this one.

@@ -77,8 +77,7 @@ pub fn after_fault(engine: &Engine, configuration: &Configuration, fault: Fault)
             _ => (0, "the disk cannot read it"),
         };
         let entry = extend(Vec::new(), &(file.to_string_lossy(), offset, what));
-        let catalog = Catalog::open(engine.environment(), &directory.catalog());
-        if let Err(error) = catalog.and_then(|catalog| catalog.put(CATALOG_KEY, &entry)) {
+        if let Err(error) = engine.catalog().and_then(|catalog| catalog.put(CATALOG_KEY, &entry)) {
             tracing::error!(%error, "cannot record that this replica must be rebuilt");
             return fault;
         }

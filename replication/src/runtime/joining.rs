@@ -17,7 +17,7 @@ use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Stage};
-use skink_engine::engine::{EngineOptions, Identity};
+use skink_engine::engine::{Engine, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -217,12 +217,13 @@ pub(super) fn join(
 
 impl ClusterIdentity {
     /// Records that the data directory has been created. From then on, missing files are an error.
-    pub(super) fn is_made(&mut self, environment: &Environment, root: &Path) -> Result<(), Fault> {
+    pub(super) fn record_creation(&mut self, engine: &Engine) -> Result<(), Fault> {
+        engine.catalog()?.ensure_file()?;
         if self.label.is_made {
             return Ok(());
         }
         self.label.is_made = true;
-        label::write(environment, root, &self.label.encode())
+        label::write(engine.environment(), engine.directory().root(), &self.label.encode())
     }
 }
 
@@ -314,9 +315,20 @@ fn read_label(
             "{shown}/FORMAT is missing: the data directory was partly deleted; {REBUILD_BY_HAND}"
         )));
     }
+    check_catalog(environment, root, &label)?;
     let is_restored = label.founding.is_none() && is_made;
     let restored = is_restored.then(|| restored_in(environment, root)).transpose()?;
     Ok((label, restored))
+}
+
+/// Checks that a member has not lost its catalog, without which it could reuse batch ids (O3) or forget that it has
+/// diverged.
+fn check_catalog(environment: &Environment, root: &Path, label: &Label) -> Result<(), Fault> {
+    let directory = Directory::at(root);
+    let exists = |path: &Path| environment.disk.metadata(path).is_ok();
+    // Release 0.4.0, which keeps no watermark, writes a newcomer's catalog only once it has joined.
+    let may_be_joining = !label.is_founder() && exists(&directory.catalog()) && !exists(&directory.watermark());
+    if label.is_made && !may_be_joining { Catalog::check_exists(environment, &directory.catalog()) } else { Ok(()) }
 }
 
 /// Returns the options for the peer transport.

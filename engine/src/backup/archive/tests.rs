@@ -3,6 +3,7 @@
 use super::{ArchivedBatch, Mark, Span, Timeline};
 use crate::backup::repository::{Added, Repository, Source, select};
 use crate::backup::verify::verify;
+use crate::directory::manifest::Manifest;
 use crate::engine::tests::{options, put};
 use crate::engine::{Engine, Opened, Outgoing};
 use crate::env::sim::{Faults, SimClock, SimDisk, environment};
@@ -10,6 +11,7 @@ use crate::env::{Clock, Disk, Environment, Open};
 use crate::error::Fault;
 use crate::key::SegmentId;
 use crate::position::Instance;
+use crate::segment::Place;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::Path;
@@ -231,6 +233,39 @@ fn corrupt_span_fails_one_merge_and_loses_no_other_span() {
     assert_eq!(replica.files(), 2 + 3);
     replica.merged_hours(2);
     assert_eq!((replica.files(), replica.damage("/data").len()), (2 + 4, 1));
+}
+
+#[test]
+fn corrupt_parts_are_set_aside_without_a_backup() {
+    let scrub = |replica: &Replica| {
+        let segments = 0..replica.engine.store().segments().len();
+        segments.for_each(|index| replica.engine.maintenance().scrub(index).unwrap());
+    };
+    let replica = Replica::new(1).with_long_retention();
+    replica.hours(3, 1000);
+    scrub(&replica);
+    assert_eq!(replica.ranges(), [(0, 3)]);
+    replica.disk.flip_bit(&replica.engine.archive().timeline().spans[1].path, 500, 0).unwrap();
+    scrub(&replica);
+    assert_eq!(replica.ranges(), [(0, 1), (3, 3)]);
+    assert!(replica.damage("/data").is_empty());
+
+    let span = replica.disk.open(&replica.engine.archive().timeline().spans[0].path, Open::ReadWrite).unwrap();
+    span.truncate(300).unwrap();
+    span.sync_data().unwrap();
+    let replica = replica.power_cut().with_long_retention();
+    replica.maintain().unwrap();
+    assert!(replica.damage("/data").is_empty());
+
+    // After a repair, only the base still has the corrupt file.
+    let base = replica.engine.archive().timeline().bases.last().unwrap().folder.clone();
+    let (id, cut) = Manifest::read(&replica.disk, &base).unwrap().files().next().unwrap();
+    replica.disk.remove_file(&base.join(Place::segment_name(id, cut.generation))).unwrap();
+    assert_eq!(replica.damage("/data").len(), 1);
+    replica.engine.archive().suspect(id);
+    replica.maintain().unwrap();
+    assert!(replica.damage("/data").is_empty());
+    assert_eq!(replica.ranges().last(), Some(&(3, 3)));
 }
 
 #[test]

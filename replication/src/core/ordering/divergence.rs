@@ -41,8 +41,7 @@ pub(crate) fn check_not_diverged(catalog: &Catalog) -> Result<(), Fault> {
 
 /// Marks the data directory as diverged, and returns the fault that stops the replica.
 pub(crate) fn mark_diverged(engine: &Engine, reason: String) -> Fault {
-    let catalog = Catalog::open(engine.environment(), &engine.directory().catalog());
-    if let Err(fault) = catalog.and_then(|catalog| catalog.put(CATALOG_KEY, reason.as_bytes())) {
+    if let Err(fault) = engine.catalog().and_then(|catalog| catalog.put(CATALOG_KEY, reason.as_bytes())) {
         tracing::error!(%fault, "failed to mark the data directory as diverged");
     }
     Fault::Refused(reason)

@@ -232,7 +232,7 @@ impl Ordering {
     pub(crate) fn check_wal_covers(&self, cx: &Context, older: &Manifest, last: Instance) -> Result<(), Fault> {
         let uncovered =
             || Fault::Refused(format!("the WAL lacks entries between instances {} and {last}", older.instance));
-        let fast_forward = FastForward::load(&cx.catalog()?, older.instance).map_err(Fault::Refused)?;
+        let fast_forward = FastForward::load(cx.catalog()?, older.instance).map_err(Fault::Refused)?;
         if fast_forward.is_some() || older.settings.is_none() || older.instance < self.configuration().start() {
             return Err(uncovered());
         }
@@ -266,7 +266,7 @@ impl Ordering {
         self.paxos = origin.protocol(state);
         self.divergence.recheck();
         self.wal.resume_after(&tail, last);
-        self.store_incarnation(&cx.catalog()?, None)?;
+        self.store_incarnation(cx.catalog()?, None)?;
         tracing::info!(frames = tail.frames.len(), "WAL scan complete");
         Ok(())
     }

@@ -57,7 +57,7 @@ impl Corruption {
     /// Loads the repair log at startup, verifies the segments that it suspects, and discards those that are damaged or
     /// `missing`. Returns them.
     pub(crate) fn start(&mut self, cx: &Context, missing: Vec<Fault>) -> Result<BTreeSet<SegmentId>, Fault> {
-        self.log = RepairLog::load(&cx.catalog()?);
+        self.log = RepairLog::load(cx.catalog()?);
         let (checkpoints, mut faults) = (cx.engine.checkpoints(), missing);
         for segment in self.log.suspects() {
             // Damage that the checkpoint does not have is repaired by the replay.
@@ -105,11 +105,11 @@ impl Corruption {
     /// Changes the repair log durably.
     pub(crate) fn update_log(&mut self, cx: &Context, change: impl FnOnce(&mut RepairLog)) -> Result<(), Fault> {
         let catalog = cx.catalog()?;
-        let before = RepairLog::load(&catalog);
+        let before = RepairLog::load(catalog);
         let mut log = before.clone();
         change(&mut log);
         if log != before {
-            log.store(&catalog)?;
+            log.store(catalog)?;
         }
         self.log = log;
         Ok(())
@@ -252,6 +252,7 @@ impl Corruption {
                 }
             },
             State::Repairing if !cx.engine.checkpoints().is_damaged() => {
+                self.log.suspects().for_each(|segment| cx.engine.archive().suspect(segment));
                 match self.update_log(cx, |log| log.finish(RepairKind::Segment, cx.clock().now_ms())) {
                     Err(fault) if fault.is_transient() => return Ok(()),
                     result => result?,

@@ -107,7 +107,7 @@ impl Recovery {
 /// Stores the fast-forward in the catalog. This precedes the corresponding WAL frame, and a restart that finds only
 /// the record treats the fast-forward as made. The inner error reports a full disk.
 fn store(cx: &Context, ordering: &mut Ordering, record: &FastForward) -> Result<Result<(), String>, Fault> {
-    match ordering.store_fast_forward(&cx.catalog()?, record) {
+    match ordering.store_fast_forward(cx.catalog()?, record) {
         Err(fault) if fault.is_transient() => Ok(Err(fault.to_string())),
         result => result.map(Ok),
     }

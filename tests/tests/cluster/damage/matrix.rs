@@ -117,7 +117,7 @@ impl Case {
     fn all() -> Vec<Case> {
         let mut cases = Vec::new();
         for kind in Kind::ALL {
-            // The names of a file differ only in their deletion.
+            // All hard links share the contents, so only a deletion can affect just one.
             let is_link = matches!(kind, Kind::CurrentLink | Kind::CheckpointLink);
             let damages = [Damage::Flip, Damage::Zero, Damage::Truncate, Damage::Delete];
             for damage in damages.into_iter().filter(|damage| !is_link || *damage == Damage::Delete) {
@@ -160,7 +160,7 @@ impl Case {
     }
 }
 
-/// What a trial has needed. If several apply, the last counts.
+/// The repair that a trial required, in order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     NoRepair,
@@ -183,17 +183,11 @@ fn comes_back(cluster: &mut Cluster, supervisor: &mut Supervisor, damaged: usize
     })
 }
 
-/// No peer can repair the archive. Backups must go on, and `skink verify` may name the file until it expires.
+/// No peer can repair the archive. A backup sets the corrupt part aside, as the scrubber would later, and succeeds.
 fn check_archive(cluster: &mut Cluster, damaged: usize) {
     let (folder, replica) = (cluster.folder().join("backups"), cluster.server_mut(damaged));
     let ended = server::run(["backup", "--from", replica.address(), "--to", folder.to_str().unwrap()]);
     assert_eq!(ended.code, Some(0), "{}", ended.text);
-    if !server::verify(replica.data()).is_clean {
-        replica.stop();
-        fs::remove_dir_all(replica.data().join("archive")).unwrap();
-        replica.assert_verifies();
-        replica.restart();
-    }
 }
 
 fn run(case: Case, seed: u64) -> Outcome {
@@ -233,6 +227,9 @@ fn run(case: Case, seed: u64) -> Outcome {
         }
         is_back
     });
+    if case.kind == Kind::Catalog && case.moment == Moment::Offline {
+        assert!(!is_back, "a member must not start without its catalog");
+    }
     if case.kind == Kind::Archive {
         check_archive(&mut cluster, damaged);
     }

@@ -80,6 +80,7 @@ pub use reply::sequence::{Form, Item, Sequence};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub(crate) use settings::AtomicSettings;
 pub use settings::Settings;
+pub(crate) use sizes::CHUNK_LEN;
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
     MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
@@ -211,6 +212,7 @@ impl Command {
     }
 
     /// Returns whether the command may read or write the nodes and anchors of collections, which no footprint names.
+    /// See also [`Command::may_reach_nodes`].
     #[inline]
     pub fn reaches_nodes(&self) -> bool {
         self.parts().iter().any(|part| match &part.action {
@@ -220,6 +222,17 @@ impl Command {
             Action::HyperLogLog(_) | Action::Finalize(_) | Action::Apply(_) | Action::SetNotifications(_) => false,
             _ => true,
         })
+    }
+
+    /// Like [`Command::reaches_nodes`], but includes the commands that do so only if they find a chunked string.
+    pub fn may_reach_nodes(&self) -> bool {
+        let on_string = |part: &Command| match &part.action {
+            Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) => !part.is_blind(),
+            Action::Keyspace(command) => command.describe().usage != Usage::Delete,
+            Action::Database(command) => matches!(command, DatabaseCommand::ReadRange(_)),
+            _ => false,
+        };
+        self.reaches_nodes() || self.parts().iter().any(on_string)
     }
 
     /// Returns the widest flush that the command contains.

@@ -159,6 +159,8 @@ pub enum ValueType {
     Hash = 4,
     /// An append-only log of entries.
     Stream = 5,
+    /// A long byte string that is stored in a tree, from cluster version 8. Replies [show](ValueType::shown) a string.
+    ChunkedString = 6,
 }
 
 impl ValueType {
@@ -176,14 +178,21 @@ impl ValueType {
             3 => ValueType::SortedSet,
             4 => ValueType::Hash,
             5 => ValueType::Stream,
+            6 => ValueType::ChunkedString,
             _ => return None,
         })
+    }
+
+    /// Returns the type that clients see.
+    #[inline]
+    pub fn shown(self) -> ValueType {
+        if self == ValueType::ChunkedString { ValueType::String } else { self }
     }
 
     /// Returns the name that `TYPE` replies with.
     pub fn name(self) -> &'static str {
         match self {
-            ValueType::String => "string",
+            ValueType::String | ValueType::ChunkedString => "string",
             ValueType::List => "list",
             ValueType::Set => "set",
             ValueType::SortedSet => "zset",

@@ -137,7 +137,7 @@ pub enum StatementKind {
 /// Returns the command whose permission `READ` needs to show a value of this type.
 pub fn read_command(value_type: ValueType) -> &'static str {
     match value_type {
-        ValueType::String => "get",
+        ValueType::String | ValueType::ChunkedString => "get",
         ValueType::List => "lrange",
         ValueType::Set => "smembers",
         ValueType::SortedSet => "zrange",

@@ -4,6 +4,7 @@
 pub(super) mod demand;
 
 use super::family::delivery::Slot;
+use super::sizes::CHUNK_LEN;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery, Since};
 use crate::key::{Key, Space};
@@ -125,6 +126,8 @@ pub(super) struct Cost {
     pub(super) returns_values: bool,
     /// If it writes a value as long as the longest one: the bytes to which it may pad that value.
     pub(super) rewrites: Option<u64>,
+    /// If it rewrites only a part of a chunked string: the number of chunks, apart from those that it carries or adds.
+    pub(super) chunks: Option<u32>,
     /// The units of [work](MAX_WORK) that follow from its arguments.
     pub(super) work: u64,
     /// Computes its other work from the lengths of the values.
@@ -142,6 +145,8 @@ pub(super) struct Cost {
 pub struct Size {
     /// The bytes of a string, or of a collection's head.
     pub value_len: usize,
+    /// Whether it is a chunked string.
+    pub is_chunked: bool,
     /// The number of elements in a collection.
     pub elements: u64,
     /// Their bytes.
@@ -164,6 +169,7 @@ impl Cost {
     pub(super) const SMALL: Cost = Cost {
         returns_values: false,
         rewrites: None,
+        chunks: None,
         work: 0,
         work_on_values: None,
         elements: 0,
@@ -176,6 +182,11 @@ impl Cost {
     /// The same cost, with a worst case.
     pub(super) const fn at_worst(self, worst_case: WorstCase) -> Cost {
         Cost { worst_case, ..self }
+    }
+
+    /// It rewrites a plain string, or this many chunks of a chunked one, and may pad either to `padded_len` bytes.
+    pub(super) const fn edits(chunks: u32, padded_len: u64) -> Cost {
+        Cost { rewrites: Some(padded_len), chunks: Some(chunks), ..Cost::SMALL }
     }
 
     /// It passes up to this many elements of each collection.
@@ -458,8 +469,10 @@ impl Estimate {
         }
         let mut lens = smallvec::SmallVec::<[usize; 2]>::new();
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);
+        let mut chunks = None;
         description.named_keys(part.database, |key, _| {
-            let Size { value_len, elements, data_len, .. } = size_of(key);
+            let Size { value_len, is_chunked, elements, data_len, .. } = size_of(key);
+            chunks = cost.chunks.filter(|_| is_chunked);
             let visited = cost.elements.min(elements);
             let visited_bytes = (data_len / elements.max(1) * visited) as usize;
             lens.push(if visited == 0 { value_len } else { visited_bytes });
@@ -478,9 +491,16 @@ impl Estimate {
             add(&mut self.reply_bytes, lens.iter().copied().fold(0, usize::saturating_add), MAX_REPLY_LEN);
         }
         if let Some(padded) = cost.rewrites.map(|len| len as usize) {
-            let written = lens.iter().copied().fold(padded, usize::max);
+            let longest = lens.iter().copied().max().unwrap_or(0);
+            let (written, padding) = match chunks {
+                Some(chunks) => {
+                    let padding = padded.saturating_sub(longest);
+                    (longest.min(chunks as usize * CHUNK_LEN) + padding, padding)
+                }
+                None => (longest.max(padded), padded),
+            };
             add(&mut self.rewritten_bytes, written, MAX_WRITTEN_LEN);
-            add(&mut self.growth_bytes, if has_destination { written } else { padded }, MAX_WRITTEN_LEN);
+            add(&mut self.growth_bytes, if has_destination { longest.max(padded) } else { padding }, MAX_WRITTEN_LEN);
         }
         let work = cost.work.saturating_add(cost.work_on_values.map_or(0, |of| of(&lens)));
         let work = work.max(if cost.elements == u64::MAX { MIN_LINEAR_WORK } else { 0 });

@@ -26,8 +26,8 @@ pub(super) mod pending;
 
 use super::encoding::shared;
 use super::{
-    Action, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Message, OpenTrees,
-    Publish, Reply, Settings, Stored, TreeId, View,
+    Action, ClusterVersion, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
+    Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -181,7 +181,7 @@ pub(super) fn evaluate_part(
     trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
     let before = budget.spent(Limit::ReplyBytes);
-    let earlier_work = budget.spent(Limit::Work);
+    let earlier_work = budget.all_work();
     let mut cx = Evaluation {
         view,
         database: command.database,
@@ -189,6 +189,7 @@ pub(super) fn evaluate_part(
         trees,
         budget,
         earlier_work,
+        work_limit: Limit::Work,
         settings: view.settings(),
         effects: Effects::new(),
         messages: Vec::new(),
@@ -265,6 +266,8 @@ pub(super) struct Evaluation<'a> {
     budget: &'a mut Budget,
     /// The work of the transaction's earlier commands.
     earlier_work: u64,
+    /// The limit that work is charged to.
+    work_limit: Limit,
     settings: Settings,
     effects: Effects,
     messages: Vec<Message>,
@@ -298,7 +301,19 @@ impl<'a> Evaluation<'a> {
     /// Pays for a resource. Call it before computing or copying.
     #[inline]
     pub(super) fn spend(&mut self, limit: Limit, amount: u64) -> Evaluated<()> {
-        Ok(self.budget.spend(limit, amount)?)
+        Ok(self.budget.spend(if limit == Limit::Work { self.work_limit } else { limit }, amount)?)
+    }
+
+    /// Runs `then`, and charges its work to [`Limit::ChunkWork`].
+    pub(super) fn on_chunks<T>(&mut self, then: impl FnOnce(&mut Self) -> T) -> T {
+        let own = std::mem::replace(&mut self.work_limit, Limit::ChunkWork);
+        let result = then(self);
+        self.work_limit = own;
+        result
+    }
+
+    pub(super) fn version(&self) -> ClusterVersion {
+        self.settings.version
     }
 
     /// Raises the limit on work for the removal of a long range of elements.
@@ -308,7 +323,7 @@ impl<'a> Evaluation<'a> {
 
     /// Returns the units of work that this command has done.
     pub(super) fn work(&self) -> u64 {
-        self.budget.spent(Limit::Work) - self.earlier_work
+        self.budget.all_work() - self.earlier_work
     }
 
     pub(super) fn has_effects(&self) -> bool {

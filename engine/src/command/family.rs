@@ -27,6 +27,7 @@ pub mod delivery;
 pub(crate) mod script_index;
 
 // What families share.
+mod chunks;
 pub mod collection;
 pub(super) mod double;
 pub(super) mod float;
@@ -62,7 +63,8 @@ impl Action {
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
             Action::Delivery(command) => command.describe(),
-            Action::Apply(_) | Action::SetNotifications(_) => Description::barrier(Since::V7),
+            Action::Apply(apply) => Description::barrier(apply.since()),
+            Action::SetNotifications(_) => Description::barrier(Since::V7),
             Action::Finalize(version) => Description::barrier((*version).into()),
         }
     }

@@ -36,6 +36,20 @@ pub const MAX_DRAFT_MEMORY: usize = 512 << 20;
 /// The bytes that one change counts besides its key and value: its entry in a map, and its allocations.
 pub(super) const CHANGE_OVERHEAD: usize = 256;
 
+/// The bytes of a chunk of a string. A change to one bit writes this much, and a read looks up a record for each.
+pub(crate) const CHUNK_LEN: usize = 4 << 10;
+
+/// Returns [`CHUNK_LEN`]. Only tests limit values to less than 1 MiB, and so get many chunks from short strings.
+pub(super) fn chunk_len(max_value_len: usize) -> usize {
+    (max_value_len >> 8).clamp(2, CHUNK_LEN)
+}
+
+/// Returns the bytes from which a change makes a string chunked: 16 KiB. A shorter one, such as a HyperLogLog, would
+/// lose more in its reads than it gains in its writes.
+pub(super) fn min_chunked_len(max_value_len: usize) -> usize {
+    4 * chunk_len(max_value_len)
+}
+
 const _: () = {
     assert!(DEFAULT_MAX_VALUE_LEN <= HIGHEST_MAX_VALUE_LEN);
     assert!(HIGHEST_MAX_VALUE_LEN as u64 <= MAX_WORK, "a command can pass over the longest value");

@@ -1,6 +1,7 @@
 //! Tests of command semantics against the model and against Redis' behavior in corner cases.
 
 mod against_model;
+mod chunks;
 mod computed;
 mod databases;
 mod description;

@@ -1,4 +1,4 @@
-//! The B+tree that holds every collection. Its entries are pairs of byte strings, found by key or by rank.
+//! The B+tree of every collection and chunked string. Its entries are pairs of byte strings, found by key or by rank.
 //!
 //! ```text
 //! head (the user's key): root --> node (tree id, number) --> ... --> leaf        anchor (tree id): the user's key

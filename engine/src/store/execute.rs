@@ -70,20 +70,41 @@ impl Store {
         context: Context,
         evaluate: impl Fn(&Command, &dyn View, Context) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
-        if command.reaches_nodes() {
-            let outcome = with_nodes(self, command, |view| evaluate(command, view, context))?;
-            let (Outcome { reply, effects, messages }, work) =
-                outcome.expect("E1: no conflicting command runs at the same time");
-            self.commit(&effects, |_| context.revision, work)?;
-            self.publish(messages, context.revision);
-            return Ok(reply);
+        let reaches_nodes = command.reaches_nodes();
+        if !reaches_nodes {
+            match self.execute_locked(command, context, &evaluate) {
+                // It has found a chunked string.
+                Err(Fault::Missing(_)) => {}
+                result => return result,
+            }
         }
+        let outcome = with_nodes(self, command, |view| evaluate(command, view, context))?;
+        let (Outcome { reply, effects, messages }, work) =
+            outcome.expect("E1: no conflicting command runs at the same time");
+        self.commit(&effects, |_| context.revision, if reaches_nodes { work } else { 0 })?;
+        self.publish(messages, context.revision);
+        Ok(reply)
+    }
+
+    /// Executes a command under the locks of its footprint. If it reads a node elsewhere, it has no effect and fails
+    /// with [`Fault::Missing`].
+    #[inline]
+    fn execute_locked(
+        &self,
+        command: &Command,
+        context: Context,
+        evaluate: impl Fn(&Command, &dyn View, Context) -> Result<(Outcome, u64), Fault>,
+    ) -> Result<Reply, Fault> {
         let mut locked = self.lock_for(command)?;
         let (mut outcome, _) = evaluate(command, &locked, context)?;
         if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && command.is_blind() {
             outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
         }
-        if !outcome.effects.is_empty() {
+        if outcome.effects.iter().any(|effect| matches!(effect, Effect::Put { key, .. } if key.space == Space::NODES)) {
+            // It has written chunks, which belong to other segments.
+            drop(locked);
+            self.commit(&outcome.effects, |_| context.revision, 0)?;
+        } else if !outcome.effects.is_empty() {
             self.apply(&mut locked, &outcome.effects, |_| context.revision)?;
         }
         if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = command.action {
@@ -151,11 +172,14 @@ impl Store {
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let read = |view: &dyn View| read_local(command, view, time, self.data.format.shape.max_value_len as usize);
-        if command.reaches_nodes() {
-            with_nodes(self, command, read).map(Option::flatten)
-        } else {
-            read(&self.lock_for(command)?)
+        if !command.reaches_nodes() {
+            match read(&self.lock_for(command)?) {
+                // It has found a chunked string.
+                Err(Fault::Missing(_)) => {}
+                result => return result,
+            }
         }
+        with_nodes(self, command, read).map(Option::flatten)
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
@@ -203,8 +227,9 @@ impl Store {
                 ValueType::String => record.stored_unverified(),
                 _ => record.stored().ok()?,
             });
-        let size = Size::of_string(stored.map_or(0, |stored| stored.value.len()));
-        let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Head::of) else { return size };
+        let is_chunked = stored.is_some_and(|stored| stored.value_type == ValueType::ChunkedString);
+        let size = Size { is_chunked, ..Size::of_string(stored.map_or(0, Stored::value_len)) };
+        let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Stored::collection) else { return size };
         Size { elements, data_len, longest_node: tree.map_or(0, |tree| self.long_nodes.longest(tree)), ..size }
     }
 

@@ -1,13 +1,13 @@
 //! The trees in which this process has written a long node. A short command may rewrite or copy such a node, and a head
 //! tells only the average length of the elements. This is a hint for admission, and is not replicated.
 
-use crate::command::{Effect, NodeId, TreeId};
+use crate::command::{CHUNK_LEN, Effect, NodeId, TreeId};
 use crate::key::Space;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// The bytes from which a node is long: twice the length at which it splits.
-const LONG_NODE: usize = 2 << 10;
+/// The bytes from which a node is long. The chunks of strings are shorter, or they would displace all collections.
+const LONG_NODE: usize = CHUNK_LEN + 512;
 /// Beyond this many trees, the oldest is forgotten until it gets another long node.
 const MAX_TREES: usize = 1 << 16;
 

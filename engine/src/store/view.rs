@@ -78,6 +78,15 @@ impl View for Locked<'_> {
         })
     }
 
+    /// A node in a segment that is not locked counts as missing. The command must then run again without these locks.
+    fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        let id = self.hash(key).segment(self.store.place.segments);
+        if self.guards.binary_search_by_key(&id, Guard::id).is_err() {
+            return Err(Fault::Missing(vec![key.to_buf()]));
+        }
+        self.stored(key).map(|stored| stored.into_iter().for_each(visit))
+    }
+
     fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
         let hash = self.hash(key);
         Ok(self.guard(hash).installed().newest(hash, key)?.is_some_and(|record| record.head.kind == Kind::Put))

@@ -145,7 +145,7 @@ impl Model {
 pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
     match value_type {
         ValueType::SortedSet => sorted_set::read_all(key).into(),
-        ValueType::String => StringCommand::Read { key }.into(),
+        ValueType::String | ValueType::ChunkedString => StringCommand::Read { key }.into(),
         ValueType::Hash => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
         ValueType::List => ListCommand::One { key, operation: ListOperation::Range(Indexes::ALL) }.into(),
         ValueType::Set => SetCommand::One { key, operation: SetOperation::Members }.into(),

@@ -26,7 +26,8 @@ pub use row::row_command;
 use super::state::{Record, Records};
 use crate::command::family::sorted_set::SortedSetOperation;
 use crate::command::{
-    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, SortedSetCommand, StreamCommand, Unmet,
+    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, SortedSetCommand, StreamCommand, Transaction,
+    Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -59,7 +60,30 @@ pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     let families = collection_commands().into_iter().chain([delivery::command(), row_command()]);
     let families = families.map(|family| prop_oneof![2 => family.clone(), 1 => family.prop_map(newer_relative)]);
     let favoring = families.map(|family| prop_oneof![5 => family, 1 => command()].boxed());
-    prop_oneof![history_of(command(), len.clone()), Union::new(favoring.map(|it| history_of(it, len.clone())))]
+    prop_oneof![
+        3 => history_of(command(), len.clone()),
+        1 => string_history(len.clone()),
+        4 => Union::new(favoring.map(|it| history_of(it, len.clone()))),
+    ]
+}
+
+/// Generates a history on strings that favors changes to their parts, so that many of them are chunked.
+pub fn string_history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
+    let single = prop_oneof![
+        8 => in_database(string::edit()),
+        3 => in_database(string::write()),
+        4 => in_database(string::read()),
+        3 => in_database(keyspace::write()),
+        2 => in_database(keyspace::read()),
+        3 => in_database(bitmap::write()),
+        3 => in_database(bitmap::read()),
+        1 => in_database(database::read()),
+    ];
+    let single = single.boxed();
+    let together = (vec(single.clone(), 2..5), any::<bool>()).prop_map(|(commands, all_or_nothing)| {
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing, guard: None, drafted: None }.into()
+    });
+    history_of(prop_oneof![8 => single, 1 => together].boxed(), len)
 }
 
 /// Replaces a command by a similar one that no other strategy generates, if there is one.

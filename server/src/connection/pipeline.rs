@@ -26,7 +26,7 @@ use operation::{Effect, Operation, OperationResult};
 use output::Output;
 use skink_engine::command::{
     Access, Action, Command, CommandError, DeliveryCommand, Estimate, Footprint, MAX_KEY_LEN, MAX_REPLY_LEN, Reply,
-    Size, StringCommand,
+    Size, Stored, StringCommand,
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
@@ -34,6 +34,7 @@ use skink_replication::batch::admission::Reservation;
 use skink_replication::batch::round::CallOutcome;
 use std::collections::VecDeque;
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -494,26 +495,30 @@ impl Pipeline {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
         self.work += command.work(&|key| engine.store().size_of(key));
-        let result =
-            read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| match (&command.action, shape) {
-                // GET copies the value from the segment straight into the output.
-                (Action::String(StringCommand::Read { key }), Shape::Plain) if key.len() <= MAX_KEY_LEN => {
-                    engine.store().read(Key::new(command.database, key), time.settled_ms, |stored| {
-                        if stored.is_some_and(|stored| time.doubts(&stored)) {
-                            return None;
-                        }
-                        match stored.map(|stored| stored.of_type(ValueType::String)).transpose() {
-                            Ok(stored) => output.write_value(stored.map(|stored| stored.value)),
-                            Err(error) => output.encode(Reply::Failed(error), shape),
-                        }
-                        Some(stored.map(|stored| stored.revision.instance()))
-                    })
+        let result = read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| {
+            // GET copies a plain string from the segment straight into the output.
+            if let (Action::String(StringCommand::Read { key }), Shape::Plain) = (&command.action, shape)
+                && key.len() <= MAX_KEY_LEN
+            {
+                let copy = |stored: Option<Stored<'_>>| match stored {
+                    Some(stored) if time.doubts(&stored) => ControlFlow::Break(None),
+                    Some(stored) if stored.value_type != ValueType::String => ControlFlow::Continue(()),
+                    _ => {
+                        output.write_value(stored.map(|stored| stored.value));
+                        ControlFlow::Break(Some(stored.map(|stored| stored.revision.instance())))
+                    }
+                };
+                if let ControlFlow::Break(answer) =
+                    engine.store().read(Key::new(command.database, key), time.settled_ms, copy)?
+                {
+                    return Ok(answer);
                 }
-                _ => Ok(engine.store().read_local(command, time)?.map(|reply| {
-                    output.encode(reply, shape);
-                    None
-                })),
-            });
+            }
+            Ok(engine.store().read_local(command, time)?.map(|reply| {
+                output.encode(reply, shape);
+                None
+            }))
+        });
         let (outcome, fault) = match result {
             Ok(answer) => (answer.map_or(LocalRead::NeedsLog, LocalRead::Answered), None),
             Err(fault) => (LocalRead::Answered(None), Some(fault)),

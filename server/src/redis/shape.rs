@@ -144,7 +144,7 @@ fn plain(reply: Reply) -> Frame {
 fn statement_error(error: &CommandError) -> String {
     let CommandError::WrongType(value_type) = error else { return error.to_string() };
     let forms = match value_type {
-        ValueType::String => "READ 'key', UPDATE 'key' = 'value' or DELETE 'key'",
+        ValueType::String | ValueType::ChunkedString => "READ 'key', UPDATE 'key' = 'value' or DELETE 'key'",
         ValueType::Hash => {
             "READ field FROM 'key', UPDATE 'key' SET field = 'value', DELETE field FROM 'key' or HINCRBY"
         }

@@ -28,7 +28,7 @@ pub fn elements_of(value_type: ValueType, reply: &Reply) -> Option<Vec<Vec<Vec<u
     let width = match value_type {
         ValueType::Stream => return reply.items()?.iter().map(strings).collect(),
         ValueType::Hash | ValueType::SortedSet => 2,
-        ValueType::String | ValueType::List | ValueType::Set => 1,
+        ValueType::String | ValueType::ChunkedString | ValueType::List | ValueType::Set => 1,
     };
     let mut strings = strings(reply).filter(|all| all.len().is_multiple_of(width))?.into_iter();
     Some((0..strings.len() / width).map(|_| strings.by_ref().take(width).collect()).collect())

@@ -50,7 +50,7 @@ impl Rebuild {
     /// Says which element is invalid, and why.
     pub fn add(&mut self, key: &[u8], value_type: ValueType, elements: &[Element]) -> Result<Vec<Request>, String> {
         let (name, shape) = match value_type {
-            ValueType::String | ValueType::List => ("RPUSH", "a string"),
+            ValueType::String | ValueType::ChunkedString | ValueType::List => ("RPUSH", "a string"),
             ValueType::Set => ("SADD", "a string"),
             ValueType::Hash => ("HSET", "a field and a value"),
             ValueType::SortedSet => ("ZADD", "a member and a score"),

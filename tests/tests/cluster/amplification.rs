@@ -34,19 +34,22 @@ fn amplifying_commands_get_their_own_batches() {
     let replica = cluster.follower();
     let mut wire = cluster.wire(replica);
     let batches = || cluster.info(replica, "ordered_batches").unwrap().parse::<u64>().unwrap();
-    for command in
-        ["SETRANGE long 1000000 x", "APPEND long x", "EXPIRE long 1000", "SETBIT long 0 1", "BITOP OR copy long"]
-    {
-        let before = batches();
-        wire.send(&pipeline(&[command]).repeat(10));
-        (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
-        assert!(batches() >= before + 10, "{command}: {} batches", batches() - before);
+    // Each request has keys of its own, because only the first change to a long string rewrites it.
+    for requests in [
+        &["SETRANGE a# 1000000 x", "SETRANGE b# 1000000 x", "SETRANGE c# 1000000 x"][..],
+        &["APPEND a# x"],
+        &["EXPIRE b# 1000"],
+        &["SETBIT c# 0 1"],
+        &["BITOP OR copy a#"],
+        // This also applies when the value is not large yet.
+        &["SETRANGE new# 1000000 x", "APPEND new# x"],
+    ] {
+        let numbered = |number: u8| requests.iter().map(move |request| request.replace('#', &number.to_string()));
+        let (before, all) = (batches(), Vec::from_iter((0..5).flat_map(numbered)));
+        wire.send(&pipeline(&Vec::from_iter(all.iter().map(String::as_str))));
+        all.iter().for_each(|_| assert_eq!(wire.reply()[0], b':'));
+        assert!(batches() >= before + all.len() as u64, "{requests:?}: {} batches", batches() - before);
     }
-    // This also applies when the value is not large yet.
-    let before = batches();
-    wire.send(&[pipeline(&["SETRANGE new 1000000 x"]), pipeline(&["APPEND new x"]).repeat(9)].concat());
-    (0..10).for_each(|_| assert_eq!(wire.reply()[0], b':'));
-    assert!(batches() >= before + 10, "{} batches", batches() - before);
     cluster.finish();
 }
 

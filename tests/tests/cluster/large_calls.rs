@@ -73,7 +73,7 @@ fn search_in_transaction(wire: &mut Wire) {
     wire.exchange("EXEC", &format!("*20{}", " :0".repeat(20)));
 }
 
-/// Each `SETBIT` rewrites a string of 1.2 MB.
+/// The filter is a string of 1.2 MB.
 fn add_to_bloom_filter(wire: &mut Wire) {
     wire.exchange("SETBIT filter 9599999 0", ":0");
     send_script(wire, "for i = 1, 700 do redis.call('SETBIT', 'filter', i * 13001, 1) end return 'added'", &[]);
@@ -92,7 +92,7 @@ fn clear_cache(wire: &mut Wire) {
     wire.exchange("KEYS cache:*; GET kept", "*0; v");
 }
 
-/// The value does not exist yet, and its rewrites add up to 400 MB.
+/// The value does not exist yet, and its estimated rewrites add up to 400 MB.
 fn append_in_transaction(wire: &mut Wire) {
     wire.exchange("MULTI", "+OK");
     for _ in 0..200 {

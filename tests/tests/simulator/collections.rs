@@ -101,7 +101,7 @@ fn on_key(random: &mut Random, known: &Model, command: Command) -> Command {
 
 fn initial_of(value_type: ValueType) -> Option<u8> {
     match value_type {
-        ValueType::String => None,
+        ValueType::String | ValueType::ChunkedString => None,
         ValueType::Stream => Some(b'x'),
         _ => value_type.name().bytes().next(),
     }

@@ -218,6 +218,19 @@ fn computing_commands_occur_under_every_recovery_mode() {
 }
 
 #[test]
+#[ignore = "slow: takes several seconds"]
+fn chunked_strings_occur_with_handoffs() {
+    let plans = (1..=MAX_SEEDS).map(|seed| Plan::of_seed(seed, Rules::default(), None));
+    // Only runs with collections count their trees.
+    let plans = plans.filter(|it| it.collections && it.version == ClusterVersion::NEWEST);
+    let is_covered = plans.filter(|it| it.members > 1 && it.recovery(0) == RecoveryMode::Handoff).any(|plan| {
+        let done = run_or_panic(plan.seed, Rules::default(), None);
+        done.trees.chunked_writes > 0 && done.recoveries.handoffs > 0
+    });
+    assert!(is_covered);
+}
+
+#[test]
 #[ignore = "slow: simulates seeds for each recovery mode"]
 fn deep_trees_occur_under_every_recovery_mode_and_parallelizer() {
     for mode in RecoveryMode::ALL {

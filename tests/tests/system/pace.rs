@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use skink_tests::wire::request;
+use skink_tests::wire::{pipeline, request};
 use skink_tests::{Server, Watchdog, Wire, seed};
 use std::time::Duration;
 
@@ -119,7 +119,7 @@ fn concurrent_commands_share_batches_and_wal_writes() {
     assert!(writes < batches, "{batches} batches in {writes} log writes");
 }
 
-/// A read behind a write shares its place in the log, so the value's length counts the `APPEND`s ahead of it.
+/// A read behind a write shares its place in the log, so it counts the copies that were made ahead of it.
 #[test]
 fn small_write_overtakes_heavy_writes_which_keep_their_order() {
     const HEAVY: usize = 16;
@@ -129,20 +129,18 @@ fn small_write_overtakes_heavy_writes_which_keep_their_order() {
     let mut wires: Vec<Wire> = (0..=HEAVY).map(|_| server.wire()).collect();
     assert_eq!(wires[0].call(&[b"SET", b"big", &vec![0; LEN]]), b"+OK\r\n");
     wires.iter_mut().for_each(|wire| assert_eq!(wire.say("PING"), "+PONG\\r\\n"));
-    let strlen = request(&[b"STRLEN", b"big"]);
+    let copies = Vec::from_iter((0..HEAVY).map(|number| format!("copy{number}")));
+    let exists = format!("EXISTS {}", copies.join(" "));
     server.pause();
-    for wire in &mut wires[..HEAVY] {
-        wire.send(&[request(&[b"APPEND", b"big", b"x"]), strlen.clone()].concat());
+    for (wire, copy) in wires.iter_mut().zip(&copies) {
+        wire.send(&pipeline(&[&format!("COPY big {copy}"), &format!("EXISTS {copy}")]));
     }
-    wires[HEAVY].send(&[request(&[b"SET", b"small", b"1"]), strlen].concat());
+    wires[HEAVY].send(&pipeline(&["SET small 1", &exists]));
     server.resume();
-    let appended = |wire: &mut Wire| String::from_utf8_lossy(&wire.reply()[1..]).trim().parse::<usize>().unwrap() - LEN;
+    let count = |wire: &mut Wire| String::from_utf8_lossy(&wire.reply()[1..]).trim().parse::<usize>().unwrap();
     assert_eq!(wires[HEAVY].reply(), b"+OK\r\n");
-    let ahead = appended(&mut wires[HEAVY]);
+    let ahead = count(&mut wires[HEAVY]);
     assert!(ahead <= 2, "the small write waited for {ahead} heavy ones");
-    for wire in &mut wires[..HEAVY] {
-        let (written, read) = (appended(wire), appended(wire));
-        assert!(written <= read);
-    }
-    assert_eq!(wires[0].say("STRLEN big"), format!(":{}\\r\\n", LEN + HEAVY));
+    wires[..HEAVY].iter_mut().for_each(|wire| assert_eq!([count(wire), count(wire)], [1, 1]));
+    assert_eq!(wires[0].say(&exists), format!(":{HEAVY}\\r\\n"));
 }

@@ -5,7 +5,7 @@
 
 use crate::command::family::delivery::DeliveryCommand;
 use crate::command::family::script_index::{INDEX_NAME, MAX_CLASS_LEN};
-use crate::command::sizes::CHANGE_OVERHEAD;
+use crate::command::sizes::{CHANGE_OVERHEAD, chunk_len, min_chunked_len};
 use crate::command::{
     Access, Action, Command, Description, Keys, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Size, Usage,
 };
@@ -29,6 +29,8 @@ const MAX_PENDING_ENTRIES: u64 = 1 << 18;
 const MIN_STREAM_ENTRY: u64 = 16;
 /// A node's tombstone is at most one part in this many of the node.
 const TOMBSTONE_PART: u64 = 6;
+/// The bytes that a chunk of a string takes beyond its own: the header and padding of its node, and its link.
+const CHUNK_OVERHEAD: u64 = 384;
 /// Replacing a string by one of up to this many bytes is not reported as growth. Such writes do not add up.
 const SHORT_STRING: u64 = 256;
 
@@ -303,7 +305,14 @@ impl<'c> Estimator<'_, 'c> {
             return;
         }
         let padded = cost.rewrites.map(|len| len.min(self.max_value_len));
-        self.written += carried + padded.map_or(0, |padded| rewritten.max(padded));
+        let len = carried + padded.map_or(0, |padded| rewritten.max(padded));
+        self.written += len;
+        // Even a chunked string counts in full, because another write may replace or delete it first.
+        let max_value_len = self.max_value_len as usize;
+        if padded.is_some() && len >= min_chunked_len(max_value_len) as u64 {
+            self.rewritten_nodes += len.div_ceil(chunk_len(max_value_len) as u64) * CHUNK_OVERHEAD + 2 * NODE_LEN;
+            self.scratch = self.scratch.max(len);
+        }
         match (destination, sources, padded) {
             (Some(destination), ..) => self.grow(destination, Growth::replaces(moved)),
             (None, [key], Some(padded)) => {

@@ -4,7 +4,8 @@
 //! for each record, however it was computed. The command names no keys, so it conflicts with all others.
 
 use crate::command::family::database::Flush;
-use crate::command::{CommandError, Context, Effect, Guard, MAX_KEY_LEN, Message, Reply, max_record_value_len};
+use crate::command::{CommandError, Context, Effect, Guard, MAX_KEY_LEN, Message, Reply, Since, max_record_value_len};
+use crate::key::ValueType;
 use serde::{Deserialize, Serialize};
 
 /// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
@@ -25,6 +26,12 @@ pub struct Apply {
 }
 
 impl Apply {
+    /// Returns the first cluster version that has its records.
+    pub(in crate::command) fn since(&self) -> Since {
+        let is_chunked = |effect: &Effect| matches!(effect, Effect::Put { value_type: ValueType::ChunkedString, .. });
+        if self.effects.iter().any(is_chunked) { Since::V8 } else { Since::V7 }
+    }
+
     /// Returns the reply if the command has no effect here.
     pub(crate) fn refusal(&self, context: Context) -> Option<Reply> {
         if self.guard != Guard::of(context) {

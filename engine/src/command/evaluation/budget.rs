@@ -24,11 +24,13 @@ pub enum Limit {
     Effects,
     /// Keys that range deletions remove; see [`MAX_RANGE_LIMIT`].
     RangeDeletions,
+    /// The work on the trees of chunked strings. It is separate, so that they can do all that plain strings can.
+    ChunkWork,
 }
 
 impl Limit {
-    const ALL: [Limit; 5] =
-        [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::RangeDeletions];
+    const ALL: [Limit; 6] =
+        [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::RangeDeletions, Limit::ChunkWork];
 
     /// Returns the limit's value. It always allows for one value of `max_value_len` bytes.
     #[inline]
@@ -39,13 +41,15 @@ impl Limit {
             Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
             Limit::Effects => MAX_EFFECTS as u64,
             Limit::RangeDeletions => MAX_RANGE_LIMIT.into(),
+            // Loading, replacing and saving a byte take less than three units.
+            Limit::ChunkWork => MAX_WORK + 3 * max_value_len as u64,
         }
     }
 
     /// Returns the error text for exceeding `max`.
     pub(in crate::command) fn message(self, max: u64) -> String {
         match self {
-            Limit::Work => format!(
+            Limit::Work | Limit::ChunkWork => format!(
                 "the command or transaction needs more than {max} units of work, so it had no effect; use shorter \
                  values or ranges, or fewer keys, elements or commands at a time"
             ),
@@ -54,7 +58,7 @@ impl Limit {
             }
             Limit::WrittenBytes => format!(
                 "the command or transaction would write more than {max} bytes, so it had no effect; split it, and \
-                 note that commands such as APPEND, EXPIRE and COPY each rewrite the whole value"
+                 note that commands such as APPEND, EXPIRE and COPY may each rewrite the whole value"
             ),
             Limit::Effects => format!(
                 "the command or transaction would change more than {max} keys, so it had no effect; to empty a large \
@@ -162,10 +166,16 @@ impl Budget {
         let standard = limit.max(self.max_value_len);
         let max = match (limit, self.allowance) {
             (Limit::Work, Allowance::LongRemoval | Allowance::Call) => BACKLOG_FACTOR * MAX_WORK,
+            (Limit::ChunkWork, Allowance::Call) => BACKLOG_FACTOR * standard,
             (Limit::ReplyBytes, Allowance::Call) => standard.max(BACKLOG_FACTOR * MAX_REPLY_LEN as u64),
             _ => standard,
         };
         if self.spent(limit) > max { Err(CommandError::OverLimit { limit, max }) } else { Ok(()) }
+    }
+
+    /// Returns the units of both kinds of work.
+    pub(super) fn all_work(&self) -> u64 {
+        self.spent(Limit::Work) + self.spent(Limit::ChunkWork)
     }
 
     pub(in crate::command) fn spent(&self, limit: Limit) -> u64 {

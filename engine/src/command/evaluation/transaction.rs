@@ -119,7 +119,7 @@ impl Transaction {
             }
             let Outcome { reply, effects, messages: own_messages } =
                 evaluate_part(command, &overlay, context, budget, Some(trees)).map_err(|mut fault| {
-                    let rest = self.commands[index + 1..].iter().filter(|it| it.reaches_nodes());
+                    let rest = self.commands[index + 1..].iter().filter(|it| it.may_reach_nodes());
                     add_missing(
                         &mut fault,
                         &mut rest.map(|it| Ok(evaluate_part(it, &overlay, context, budget, None).map(drop)?)),

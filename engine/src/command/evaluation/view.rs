@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use crate::command::{CommandError, Entry, Head, Order, Range, Settings, Versioned};
+use crate::command::{CommandError, Entry, HIGHEST_MAX_VALUE_LEN, Head, Order, Range, Settings, Versioned};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -19,7 +19,7 @@ pub struct Stored<'a> {
     pub expires_at_ms: u64,
 }
 
-impl Stored<'_> {
+impl<'a> Stored<'a> {
     /// Returns whether the version is unexpired at `now_ms`.
     pub fn is_visible_at(&self, now_ms: u64) -> bool {
         self.expires_at_ms == 0 || self.expires_at_ms > now_ms
@@ -31,19 +31,37 @@ impl Stored<'_> {
     /// [`CommandError::WrongType`] if it has another.
     #[inline]
     pub fn of_type(self, value_type: ValueType) -> Result<Self, CommandError> {
-        if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType(self.value_type)) }
+        if self.value_type == value_type { Ok(self) } else { Err(CommandError::WrongType(self.value_type.shown())) }
     }
 
-    pub(in crate::command) fn to_integer(self) -> Option<i64> {
-        parse_integer(self.value)
+    /// Like [`Stored::of_type`], for a string that is plain or chunked.
+    #[inline]
+    pub(in crate::command) fn of_string(self) -> Result<Self, CommandError> {
+        if self.value_type == ValueType::ChunkedString { Ok(self) } else { self.of_type(ValueType::String) }
     }
 
-    /// Returns the entry of a range read. It has the value only if that is wanted and a string.
+    /// Returns the bytes of a string, even if it is chunked, or of a collection's head.
+    #[inline]
+    pub fn value_len(self) -> usize {
+        match self.value_type {
+            ValueType::ChunkedString => {
+                Head::of(self).map_or(0, |head| head.data_len.min(HIGHEST_MAX_VALUE_LEN as u64) as usize)
+            }
+            _ => self.value.len(),
+        }
+    }
+
+    /// Returns the head, unless this is a string of either form or is malformed.
+    pub(crate) fn collection(self) -> Option<Head<'a>> {
+        Head::of(self).filter(|_| self.value_type != ValueType::ChunkedString)
+    }
+
+    /// Returns the entry of a range read. It has the value only if that is wanted and a plain string.
     pub fn to_entry(self, key: &[u8], with_value: bool) -> Entry {
-        let size = Head::of(self).map_or(self.value.len() as u64, |head| head.elements);
+        let size = self.collection().map_or(self.value_len() as u64, |head| head.elements);
         let value = if with_value && self.value_type == ValueType::String { self.value } else { &[] };
         let version = Stored { value, ..self }.to_versioned();
-        Entry { key: Bytes::copy_from_slice(key), version, value_type: self.value_type, size }
+        Entry { key: Bytes::copy_from_slice(key), version, value_type: self.value_type.shown(), size }
     }
 
     /// Returns an owned copy.
@@ -56,10 +74,14 @@ impl Stored<'_> {
     }
 }
 
+/// The bytes of the longest decimal integer, which is `i64::MIN`.
+pub(in crate::command) const MAX_INTEGER_LEN: usize = 20;
+
 /// Parses a decimal 64-bit integer, as Redis does: an optional minus, and no plus, spaces or leading zeros.
 pub(in crate::command) fn parse_integer(text: &[u8]) -> Option<i64> {
-    // `i64::MIN` has 20 characters. Reject longer values early, since they may be megabytes long.
-    let is_canonical = text.len() <= 20 && matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    // Reject long values early, since they may be megabytes long.
+    let is_canonical =
+        text.len() <= MAX_INTEGER_LEN && matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     std::str::from_utf8(Some(text).filter(|_| is_canonical)?).ok()?.parse().ok()
 }
 

@@ -5,14 +5,15 @@ mod fields;
 
 pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
 
-use super::string::{or_empty, string};
+use super::chunks::{len_of, read, read_all, string};
 use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Usage};
+use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Stored, Usage};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// A command on the bits of strings. It fails if it reads a key of another type.
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -104,9 +105,9 @@ impl BitmapCommand {
         Ok(match self {
             Self::Fields { key, fields } => Reply::Array(fields::evaluate(cx, key, fields)?),
             Self::Field { key, field } => fields::evaluate(cx, key, &[*field])?.swap_remove(0),
-            Self::Count { key, range } => Reply::Integer(count(cx, or_empty(string(cx, key)?), *range)?),
+            Self::Count { key, range } => Reply::Integer(count(cx, key, *range)?),
             Self::Find { key, bit, range } => Reply::Integer(match string(cx, key)? {
-                Some(stored) => find(cx, stored.value, *bit, *range)?,
+                Some(stored) => find(cx, key, stored, *bit, *range)?,
                 None => -i64::from(*bit),
             }),
             Self::InvalidRange { key, if_missing, error } => match string(cx, key)? {
@@ -119,20 +120,18 @@ impl BitmapCommand {
 }
 
 /// The bits of a value that a range selects; at least one.
-struct Selection<'a> {
-    /// The bytes that contain them.
-    bytes: &'a [u8],
-    /// The offset of `bytes` in the value.
-    offset: usize,
+struct Selection {
+    /// The offsets of the bytes that contain them.
+    offsets: Range<usize>,
     /// The selected bits of the first byte and of the last.
     masks: [u8; 2],
 }
 
-impl<'a> Selection<'a> {
-    /// Clamps a range to the value as Redis does. Returns `None` if it is empty.
-    fn new(value: &'a [u8], range: BitRange) -> Option<Selection<'a>> {
+impl Selection {
+    /// Clamps a range to a value of `len` bytes as Redis does. Returns `None` if it is empty.
+    fn new(len: usize, range: BitRange) -> Option<Selection> {
         let unit_bits = if range.unit == BitUnit::Byte { 8 } else { 1 };
-        let len = value.len() as i64 * 8 / unit_bits;
+        let len = len as i64 * 8 / unit_bits;
         let from_start = |position: i64| if position < 0 { (position + len).max(0) } else { position };
         let (start, end) = (from_start(range.start), from_start(range.end.unwrap_or(-1)).min(len - 1));
         if start > end {
@@ -140,51 +139,51 @@ impl<'a> Selection<'a> {
         }
         let (first, last) = ((start * unit_bits) as usize, ((end + 1) * unit_bits - 1) as usize);
         let masks = [0xff >> (first % 8), 0xff << (7 - last % 8)];
-        Some(Selection { bytes: &value[first / 8..=last / 8], offset: first / 8, masks })
+        Some(Selection { offsets: first / 8..last / 8 + 1, masks })
     }
 
-    /// Returns the selected bits of the byte at `index` in `bytes`.
+    /// Returns the selected bits of the byte at `index` in the selection.
     fn mask(&self, index: usize) -> u8 {
         let [first, last] = self.masks;
-        (if index == 0 { first } else { 0xff }) & (if index == self.bytes.len() - 1 { last } else { 0xff })
+        (if index == 0 { first } else { 0xff }) & (if index == self.offsets.len() - 1 { last } else { 0xff })
     }
 }
 
-fn count(cx: &mut Evaluation<'_>, value: &[u8], range: BitRange) -> Evaluated<i64> {
-    let Some(Selection { bytes, masks, .. }) = Selection::new(value, range).filter(|_| !range.is_inverted_from_end())
-    else {
-        return Ok(0);
-    };
-    cx.spend(Limit::Work, bytes.len() as u64)?;
+fn count(cx: &mut Evaluation<'_>, key: &[u8], range: BitRange) -> Evaluated<i64> {
+    let stored = string(cx, key)?;
+    let selection = Selection::new(len_of(stored), range).filter(|_| !range.is_inverted_from_end());
+    let Some(Selection { offsets, masks }) = selection else { return Ok(0) };
+    cx.spend(Limit::Work, offsets.len() as u64)?;
+    let bytes = read(cx, key, stored, offsets)?;
     let (words, rest) = bytes.as_chunks::<8>();
     let ones = |bytes: &[u8]| bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
     let in_words: i64 = words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum();
     Ok(in_words + ones(rest) - ones(&[bytes[0] & !masks[0], bytes[bytes.len() - 1] & !masks[1]]))
 }
 
-fn find(cx: &mut Evaluation<'_>, value: &[u8], bit: bool, range: BitRange) -> Evaluated<i64> {
-    let Some(selection) = Selection::new(value, range) else { return Ok(-1) };
-    let bytes = selection.bytes;
-    cx.spend(Limit::Work, bytes.len() as u64)?;
+fn find(cx: &mut Evaluation<'_>, key: &[u8], stored: Stored<'_>, bit: bool, range: BitRange) -> Evaluated<i64> {
+    let Some(selection) = Selection::new(stored.value_len(), range) else { return Ok(-1) };
+    cx.spend(Limit::Work, selection.offsets.len() as u64)?;
+    let bytes = read(cx, key, Some(stored), selection.offsets.clone())?;
     let without: u8 = if bit { 0 } else { 0xff };
     // The first byte may have the bit only outside the range, so whole words are skipped from the second.
     let skipped = bytes[1..].as_chunks::<8>().0.iter().take_while(|word| **word == [without; 8]).count();
     let found = std::iter::once(0).chain(1 + 8 * skipped..bytes.len()).find_map(|index| {
         let hits = (bytes[index] ^ without) & selection.mask(index);
-        (hits != 0).then(|| (selection.offset + index) as i64 * 8 + i64::from(hits.leading_zeros()))
+        (hits != 0).then(|| (selection.offsets.start + index) as i64 * 8 + i64::from(hits.leading_zeros()))
     });
-    Ok(found.unwrap_or(if !bit && range.end.is_none() { value.len() as i64 * 8 } else { -1 }))
+    Ok(found.unwrap_or(if !bit && range.end.is_none() { stored.value_len() as i64 * 8 } else { -1 }))
 }
 
 fn combine(cx: &mut Evaluation<'_>, operator: BitOperator, destination: &Bytes, sources: &[Bytes]) -> Evaluated {
     let mut operands = Vec::with_capacity(sources.len());
     for key in sources {
         // Looking a value up verifies its checksum, so stop at the first one too many.
-        let value = or_empty(string(cx, key)?);
-        cx.spend(Limit::Work, value.len() as u64)?;
-        operands.push(value);
+        let stored = string(cx, key)?;
+        cx.spend(Limit::Work, len_of(stored) as u64)?;
+        operands.push((key, stored));
     }
-    let value = combined(operator, &operands);
+    let value = combined(cx, operator, &operands)?;
     let len = value.len();
     if len > 0 {
         cx.put(destination, ValueType::String, value.into(), 0)?;
@@ -196,14 +195,19 @@ fn combine(cx: &mut Evaluation<'_>, operator: BitOperator, destination: &Bytes, 
 }
 
 /// Takes time in proportion to the sum of the operands' lengths, however much they differ.
-fn combined(operator: BitOperator, operands: &[&[u8]]) -> Vec<u8> {
-    let lens = || operands.iter().map(|operand| operand.len());
+fn combined(
+    cx: &mut Evaluation<'_>,
+    operator: BitOperator,
+    operands: &[(&Bytes, Option<Stored<'_>>)],
+) -> Evaluated<Vec<u8>> {
+    let lens = || operands.iter().map(|(_, stored)| len_of(*stored));
     let mut result = vec![0_u8; lens().max().unwrap_or(0)];
     if operator == BitOperator::And {
         result[..lens().min().unwrap_or(0)].fill(0xff);
     }
-    for operand in operands {
-        let pairs = result.iter_mut().zip(*operand);
+    for (key, stored) in operands {
+        let operand = read_all(cx, key, *stored)?;
+        let pairs = result.iter_mut().zip(&*operand);
         match operator {
             BitOperator::And => pairs.for_each(|(byte, other)| *byte &= other),
             BitOperator::Or | BitOperator::Not => pairs.for_each(|(byte, other)| *byte |= other),
@@ -213,5 +217,5 @@ fn combined(operator: BitOperator, operands: &[&[u8]]) -> Vec<u8> {
     if operator == BitOperator::Not {
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
-    result
+    Ok(result)
 }

@@ -3,16 +3,17 @@
 //! Their size says nothing about their cost, and a replica executes nothing else while one of them writes. Both the
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
+use super::chunks::read_all;
 use crate::command::Since::{Always, V7};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::sizes::MAX_PAGE_BYTES;
 use crate::command::{
-    CommandError, Description, Entry, EventClass, Head, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Order, Pattern,
-    Range, RangeQuery, Reply, Stored, Usage, Walk,
+    CommandError, Description, Entry, EventClass, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Order, Pattern, Range,
+    RangeQuery, Reply, Stored, Usage, Walk,
 };
-use crate::key::{Key, KeyHash, Space};
+use crate::key::{Key, KeyHash, Space, ValueType};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -139,20 +140,24 @@ fn walk(
 /// Returns one page, and whether it lacks entries that the query asked for.
 fn read_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated<(Vec<Entry>, bool)> {
     let (mut entries, mut bytes, mut is_truncated) = (Vec::new(), 0, false);
-    walk(cx, query, |_, key, matched| {
+    walk(cx, query, |cx, key, matched| {
         if entries.len() == query.limit as usize {
             return Ok(Walk::Stop);
         }
         let Some(stored) = matched else { return Ok(Walk::On) };
         // A page that has entries must not grow past the limit on a reply with one more.
-        let len = key.len() + if query.with_values { stored.value.len() } else { 0 };
+        let len = key.len() + if query.with_values { stored.value_len() } else { 0 };
         let is_full = bytes >= MAX_PAGE_BYTES || bytes > 0 && len > MAX_PAGE_BYTES;
         is_truncated = is_full || entries.len() == MAX_RANGE_LIMIT as usize;
         if is_truncated {
             return Ok(Walk::Stop);
         }
         bytes += len;
-        entries.push(stored.to_entry(key, query.with_values));
+        let mut entry = stored.to_entry(key, query.with_values);
+        if query.with_values && stored.value_type == ValueType::ChunkedString {
+            entry.version.value = read_all(cx, key, Some(stored))?.into_owned().into();
+        }
+        entries.push(entry);
         Ok(Walk::On)
     })?;
     Ok((entries, is_truncated))
@@ -183,7 +188,7 @@ fn rank_by_size(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
     walk(cx, query, |_, key, matched| {
         let Some(stored) = matched else { return Ok(Walk::On) };
         let (bytes, elements) =
-            Head::of(stored).map_or((stored.value.len() as u64, None), |head| (head.data_len, Some(head.elements)));
+            stored.collection().map_or((stored.value_len() as u64, None), |head| (head.data_len, Some(head.elements)));
         ranked.insert((bytes, Bytes::copy_from_slice(key)), (stored.value_type, elements));
         if ranked.len() > query.limit.min(MAX_RANKED_KEYS) as usize {
             match query.order {

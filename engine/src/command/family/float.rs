@@ -16,7 +16,7 @@ pub struct Float {
 
 impl Float {
     /// The longest text that can be a number, in bytes, as in Redis.
-    const MAX_TEXT_LEN: usize = 5119;
+    pub(super) const MAX_TEXT_LEN: usize = 5119;
 
     /// Parses a decimal or hexadecimal (`0x1.8p3`) number with an optional sign and exponent, or `inf` or `infinity`,
     /// in either case. Returns `None` for any other text, and for a number that overflows or underflows to zero.

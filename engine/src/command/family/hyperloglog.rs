@@ -4,6 +4,7 @@ mod sketch;
 
 pub use sketch::register_of;
 
+use super::chunks::{self, string};
 use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -12,6 +13,7 @@ use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sketch::{Encoded, MAX_LEN, Sketch};
+use std::borrow::Cow;
 
 /// The work of adding an element, apart from hashing it.
 const WORK_PER_ELEMENT: u64 = 64;
@@ -51,7 +53,8 @@ impl HyperLogLogCommand {
         match self {
             Self::Add { key, elements } => add(cx, key, elements).map(|is_changed| Reply::Integer(is_changed.into())),
             Self::Count { keys } => {
-                let cached = if let [key] = &keys[..] { read(cx, key)?.and_then(Encoded::cached_count) } else { None };
+                let only = if let [key] = &keys[..] { read(cx, key)? } else { None };
+                let cached = only.as_deref().map(Encoded::new).transpose()?.and_then(Encoded::cached_count);
                 cached.map_or_else(|| Ok(union(cx, keys)?.count()), Ok).map(Reply::Integer)
             }
             Self::Merge { keys } => {
@@ -63,8 +66,9 @@ impl HyperLogLogCommand {
     }
 }
 
-fn read<'a>(cx: &Evaluation<'a>, key: &[u8]) -> Evaluated<Option<Encoded<'a>>> {
-    Ok(cx.typed(key, ValueType::String)?.map(|stored| Encoded::new(stored.value)).transpose()?)
+/// Reads a string, or enough of a long one to tell how it is invalid.
+fn read<'a>(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<Option<Cow<'a, [u8]>>> {
+    string(cx, key)?.map(|stored| chunks::read(cx, key, Some(stored), 0..2 * MAX_LEN)).transpose()
 }
 
 fn decode(cx: &mut Evaluation<'_>, encoded: Encoded<'_>) -> Evaluated<Sketch> {
@@ -80,7 +84,7 @@ fn write(cx: &mut Evaluation<'_>, key: &Bytes, sketch: Sketch) -> Evaluated<()> 
 }
 
 fn add(cx: &mut Evaluation<'_>, key: &Bytes, elements: &[Bytes]) -> Evaluated<bool> {
-    let (mut sketch, mut is_changed) = match read(cx, key)? {
+    let (mut sketch, mut is_changed) = match read(cx, key)?.as_deref().map(Encoded::new).transpose()? {
         Some(_) if elements.is_empty() => return Ok(false),
         Some(encoded) => (decode(cx, encoded)?, false),
         None => (Sketch::EMPTY, true),
@@ -95,8 +99,8 @@ fn add(cx: &mut Evaluation<'_>, key: &Bytes, elements: &[Bytes]) -> Evaluated<bo
 fn union(cx: &mut Evaluation<'_>, keys: &[Bytes]) -> Evaluated<Sketch> {
     let mut union = Sketch::EMPTY;
     for key in keys {
-        let Some(encoded) = read(cx, key)? else { continue };
-        let sketch = decode(cx, encoded)?;
+        let Some(value) = read(cx, key)? else { continue };
+        let sketch = decode(cx, Encoded::new(&value)?)?;
         let work = match &sketch {
             Sketch::Sparse(registers) => WORK_PER_ELEMENT * registers.len() as u64,
             Sketch::Dense(bytes) => WORK_PER_BYTE * bytes.len() as u64,

@@ -1,5 +1,6 @@
 //! Commands on named keys of any type: deleting, expiring, renaming, copying and inspecting them.
 
+use super::chunks::{put_expiry, read_integer};
 use super::preview;
 use crate::command::Since::Always;
 use crate::command::description::Cost;
@@ -89,7 +90,7 @@ pub enum Property {
     IdleTime,
     /// Always an error.
     Frequency,
-    /// The bytes of its record, and of the entries in its nodes.
+    /// The bytes of its record, and of the entries in its nodes. A chunked string counts as a plain one.
     Size,
 }
 
@@ -111,16 +112,16 @@ impl KeyspaceCommand {
             Self::Exists { keys } => (Always, Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
             Self::TimeToLive { key, .. } => (Always, Keys::one(key), Usage::Read, Cost::SMALL, false),
             Self::SetExpiry { key, expiry, .. } => {
-                (Always, Keys::one(key), Usage::Write, Cost::REWRITES, expiry.is_time())
+                (Always, Keys::one(key), Usage::Write, Cost::edits(0, 0), expiry.is_time())
             }
             Self::Rename { source, destination, .. } => {
-                (Always, transfer(source, destination, None), Usage::Take, Cost::REWRITES, false)
+                (Always, transfer(source, destination, None), Usage::Take, Cost::edits(0, 0), false)
             }
             Self::Copy { source, destination, database, .. } => {
                 (Always, transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
             }
             Self::Move { key, database } => {
-                (Always, transfer(key, key, Some(*database)), Usage::Take, Cost::REWRITES, false)
+                (Always, transfer(key, key, Some(*database)), Usage::Take, Cost::edits(0, 0), false)
             }
             Self::Inspect { key, .. } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
             Self::Reap { parts } => (Always, Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
@@ -133,7 +134,7 @@ impl KeyspaceCommand {
         Ok(match self {
             Self::Delete { keys } => delete(cx, keys, Target::Visible)?,
             Self::Sweep { keys } => delete(cx, keys, Target::Expired)?,
-            Self::DeleteIf { key, condition, unmet } => match (condition.check(cx.lookup(key)?)?, unmet) {
+            Self::DeleteIf { key, condition, unmet } => match (condition.check(cx, key, cx.lookup(key)?)?, unmet) {
                 (None, _) => delete(cx, std::slice::from_ref(key), Target::Visible)?,
                 (Some(_), Unmet::Skip) => flag(false),
                 (Some(error), Unmet::Fail) => return Err(error.into()),
@@ -228,7 +229,7 @@ pub(super) fn set_expiry(
     };
     match new {
         _ if !applies || (old, new) == (0, Some(0)) => return Ok(false),
-        Some(new) => cx.put(key, stored.value_type, Bytes::copy_from_slice(stored.value), new)?,
+        Some(new) => put_expiry(cx, key, stored, new)?,
         None => cx.delete(key)?,
     }
     cx.notify_result(EventClass::Generic, if new == Some(0) { "persist" } else { "expire" }, key);
@@ -260,6 +261,9 @@ fn transfer(
     cx.in_database(database, |cx| {
         cx.notify_recreated(destination)?;
         match (Head::of(stored).and_then(|head| head.tree), source) {
+            (Some(_), Source::Kept) if stored.value_type == ValueType::ChunkedString => {
+                return cx.on_chunks(|cx| Tree::copy(cx, stored, destination));
+            }
             (Some(_), Source::Kept) => return Tree::copy(cx, stored, destination),
             (Some(tree), Source::Deleted) => {
                 tree.require_anchor(cx)?;
@@ -288,9 +292,11 @@ fn encoding(cx: &mut Evaluation<'_>, key: &Bytes, stored: Stored<'_>) -> Evaluat
     const MAX_EMBEDDED_LEN: usize = 44;
     let is_compact = |max: u64| Head::of(stored).is_some_and(|head| head.tree.is_none() && head.elements <= max);
     Ok(match stored.value_type {
-        ValueType::String if stored.to_integer().is_some() => "int",
-        ValueType::String if stored.value.len() <= MAX_EMBEDDED_LEN => "embstr",
-        ValueType::String => "raw",
+        ValueType::String | ValueType::ChunkedString => match read_integer(cx, key, stored)? {
+            Some(_) => "int",
+            None if stored.value_len() <= MAX_EMBEDDED_LEN => "embstr",
+            None => "raw",
+        },
         ValueType::Set if is_compact(512) && super::set::has_only_integers(cx, key)? => "intset",
         ValueType::Hash | ValueType::SortedSet if is_compact(128) => "listpack",
         ValueType::List | ValueType::Set if is_compact(128) => "listpack",
@@ -314,8 +320,8 @@ fn inspect(cx: &mut Evaluation<'_>, key: &Bytes, property: Property) -> Evaluate
         (Property::IdleTime, _) => Reply::Integer(0),
         (Property::Frequency, _) => return Err(CommandError::Other(NO_FREQUENCY.into()).into()),
         (Property::Size, Some(stored)) => {
-            let in_nodes = Head::of(stored).filter(|head| head.tree.is_some()).map_or(0, |head| head.data_len);
-            Reply::count(record_len(key.len(), stored.value.len()).saturating_add(in_nodes))
+            let in_nodes = stored.collection().filter(|head| head.tree.is_some()).map_or(0, |head| head.data_len);
+            Reply::count(record_len(key.len(), stored.value_len()).saturating_add(in_nodes))
         }
     })
 }

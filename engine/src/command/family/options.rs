@@ -1,8 +1,9 @@
 //! The options that writes of several families share: conditions and expiry.
 
+use super::chunks::read_all;
 use crate::command::encoding::shared;
+use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{CommandError, Stored};
-use crate::key::ValueType;
 use crate::position::Revision;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,8 +21,16 @@ pub enum Condition {
 
 impl Condition {
     /// Checks the key's visible version. Returns the error to report if the condition is not met.
-    pub(super) fn check(&self, stored: Option<Stored<'_>>) -> Result<Option<CommandError>, CommandError> {
-        let has = |value: &Bytes| stored.map_or(Ok(false), |it| Ok(it.of_type(ValueType::String)?.value == value));
+    pub(super) fn check(
+        &self,
+        cx: &mut Evaluation<'_>,
+        key: &[u8],
+        stored: Option<Stored<'_>>,
+    ) -> Evaluated<Option<CommandError>> {
+        let mut has = |value: &Bytes| -> Evaluated<bool> {
+            let Some(string) = stored.map(Stored::of_string).transpose()? else { return Ok(false) };
+            Ok(string.value_len() == value.len() && *read_all(cx, key, stored)? == **value)
+        };
         let holds = match self {
             Condition::ValueIs(value) => has(value)?,
             Condition::ValueIsNot(value) => !has(value)?,

@@ -9,7 +9,7 @@ use super::stream::{Interval, StreamCommand, StreamOperation};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
 use crate::command::{
-    Action, Form, HashCommand, Head, Item, ListCommand, Order, Reply, Sequence, SetCommand, StringCommand, Walk,
+    Action, Form, HashCommand, Item, ListCommand, Order, Reply, Sequence, SetCommand, StringCommand, Walk,
 };
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(super) fn read(
     order: Order,
     limit: Option<u32>,
 ) -> Evaluated {
-    let Some((stored, head)) = cx.lookup(key)?.and_then(|it| Some((it, Head::of(it)?))) else {
+    let Some((stored, head)) = cx.lookup(key)?.and_then(|it| Some((it, it.collection()?))) else {
         return StringCommand::Read { key: key.clone() }.evaluate(cx);
     };
     let (entry, key) = (Box::new(stored.to_entry(key, false)), key.clone());
@@ -36,7 +36,9 @@ pub(super) fn read(
     let (is_whole, first) = (count >= head.elements, Indexes { start: 0, stop: count as i64 - 1 });
     let scan = MemberScan { cursor: 0, limit: count as u32, pattern: None, error: None };
     let action: Action = match Some(stored.value_type).filter(|it| types.contains(it)) {
-        None | Some(ValueType::String) => return Ok(Reply::Collection { entry, elements: None }),
+        None | Some(ValueType::String | ValueType::ChunkedString) => {
+            return Ok(Reply::Collection { entry, elements: None });
+        }
         Some(_) if count == 0 => {
             return Ok(Reply::Collection { entry, elements: Some(Box::new(Reply::Array(Vec::new()))) });
         }

@@ -100,8 +100,8 @@ impl RowCommand {
 }
 
 /// Fails if the key holds another type than a hash, or lacks the given revision.
-fn check_hash(cx: &Evaluation<'_>, key: &[u8], revision: Option<Revision>) -> Evaluated<()> {
+fn check_hash(cx: &mut Evaluation<'_>, key: &[u8], revision: Option<Revision>) -> Evaluated<()> {
     let stored = cx.typed(key, ValueType::Hash)?;
     let Some(revision) = revision else { return Ok(()) };
-    Condition::RevisionIs(revision).check(stored)?.map_or(Ok(()), |unmet| Err(unmet.into()))
+    Condition::RevisionIs(revision).check(cx, key, stored)?.map_or(Ok(()), |unmet| Err(unmet.into()))
 }

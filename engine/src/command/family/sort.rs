@@ -1,5 +1,6 @@
 //! `SORT`: orders the elements of a list, a set or a sorted set, and looks up other keys by them.
 
+use super::chunks::read_all;
 use super::collection::{member_of, pay_for_sort, walk_as_redis};
 use super::hash::Hash;
 use super::set::numeric_order;
@@ -79,8 +80,11 @@ impl Strings {
         cx.spend(Limit::Work, WORK_PER_LOOKUP + (prefix.len() + element.len() + suffix.len()) as u64)?;
         let name = [prefix, self.get(element), suffix].concat();
         let Some(stored) = (if name.len() > MAX_KEY_LEN { None } else { cx.lookup(&name)? }) else { return Ok(None) };
-        match (stored.value_type, field) {
-            (ValueType::String, None) => self.add(cx, stored.value).map(Some),
+        match (stored.value_type.shown(), field) {
+            (ValueType::String, None) => {
+                let value = read_all(cx, &name, Some(stored))?;
+                self.add(cx, &value).map(Some)
+            }
             (ValueType::Hash, Some(field)) => {
                 Hash::open(cx, &name.into())?.get(cx, field)?.map(|value| self.add(cx, value)).transpose()
             }

@@ -4,6 +4,7 @@ mod subsequence;
 
 pub use subsequence::SubsequenceOutput;
 
+use super::chunks::{Editor, len_of, read, read_all, read_integer, string};
 use super::keyspace::{ExpiryRule, set_expiry};
 use crate::command::Since::Always;
 use crate::command::description::Cost;
@@ -11,11 +12,13 @@ use crate::command::encoding::shared;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{
     Action, CommandError, Condition, Description, EventClass, Expiry, Float, Keys, Limit, Reply, Stored, Unmet, Usage,
+    Versioned,
 };
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::ops::Range;
 
 /// A command on strings. Unless it says otherwise, it fails on a key of another type.
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -162,14 +165,14 @@ impl StringCommand {
                 Always,
                 Keys::one(key),
                 Usage::Update,
-                Cost { returns_values: true, ..Cost::REWRITES },
+                Cost { returns_values: true, ..Cost::edits(0, 0) },
                 expiry.is_time(),
             ),
             Self::Length { key } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
             Self::WritePart { key, offset, .. } => {
-                (Always, Keys::one(key), Usage::Write, Cost { rewrites: Some(*offset), ..Cost::SMALL }, false)
+                (Always, Keys::one(key), Usage::Write, Cost::edits(1, *offset), false)
             }
-            Self::Append { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::REWRITES, false),
+            Self::Append { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::edits(1, 0), false),
             Self::Increment { key, .. } => (Always, Keys::one(key), Usage::Update, Cost::SMALL, false),
             Self::IncrementFloat { key, by } => {
                 let work_on_values: fn(&[usize]) -> u64 = |lens| Float::work_of_digits(lens[0]);
@@ -192,28 +195,28 @@ impl StringCommand {
         match self {
             Self::Put(command) => put(cx, command),
             Self::PutMany { entries, only_if_none_exists } => put_many(cx, entries, *only_if_none_exists),
-            Self::Read { key } => reply_with(cx, string(cx, key)?),
+            Self::Read { key } => reply_with(cx, key, string(cx, key)?),
             Self::ReadMany { keys } => {
-                let read =
-                    |key: &Bytes| reply_with(cx, cx.lookup(key)?.filter(|it| it.value_type == ValueType::String));
+                let read = |key: &Bytes| reply_with(cx, key, cx.lookup(key)?.and_then(|it| it.of_string().ok()));
                 keys.iter().map(read).collect::<Evaluated<_>>().map(Reply::Array)
             }
             Self::ReadAndDelete { key } => {
                 let Some(stored) = string(cx, key)? else { return Ok(Reply::Missing) };
                 cx.delete(key)?;
                 cx.notify(EventClass::Generic, "del", key);
-                reply_with(cx, Some(stored))
+                reply_with(cx, key, Some(stored))
             }
             Self::ReadAndExpire { key, expiry } => {
                 let Some(stored) = string(cx, key)? else { return Ok(Reply::Missing) };
                 if *expiry != Expiry::Keep {
                     set_expiry(cx, key, stored, *expiry, ExpiryRule::Always)?;
                 }
-                reply_with(cx, Some(stored))
+                reply_with(cx, key, Some(stored))
             }
-            Self::Length { key } => Ok(Reply::Integer(or_empty(string(cx, key)?).len() as i64)),
+            Self::Length { key } => Ok(Reply::Integer(len_of(string(cx, key)?) as i64)),
             Self::ReadPart { key, start, end } => {
-                Ok(Reply::Bytes(Bytes::copy_from_slice(part_of(or_empty(string(cx, key)?), *start, *end))))
+                let stored = string(cx, key)?;
+                Ok(Reply::Bytes(read(cx, key, stored, part_of(len_of(stored), *start, *end))?.into_owned().into()))
             }
             Self::WritePart { key, offset, bytes } => write_part(cx, key, Some(*offset), bytes),
             Self::Append { key, bytes } => write_part(cx, key, None, bytes),
@@ -224,22 +227,15 @@ impl StringCommand {
     }
 }
 
-pub(super) fn string<'a>(cx: &Evaluation<'a>, key: &[u8]) -> Evaluated<Option<Stored<'a>>> {
-    cx.typed(key, ValueType::String)
-}
-
-pub(super) fn or_empty(stored: Option<Stored<'_>>) -> &[u8] {
-    stored.map_or(&[], |stored| stored.value)
-}
-
 /// Writes a value that is derived from `stored`, and keeps the key's expiry.
-pub(super) fn replace(cx: &mut Evaluation<'_>, key: &Bytes, stored: Option<Stored<'_>>, value: Bytes) -> Evaluated<()> {
+fn replace(cx: &mut Evaluation<'_>, key: &Bytes, stored: Option<Stored<'_>>, value: Bytes) -> Evaluated<()> {
     cx.put(key, ValueType::String, value, stored.map_or(0, |stored| stored.expires_at_ms))
 }
 
-fn reply_with(cx: &mut Evaluation<'_>, stored: Option<Stored<'_>>) -> Evaluated {
-    cx.spend(Limit::ReplyBytes, or_empty(stored).len() as u64)?;
-    Ok(stored.map_or(Reply::Missing, |stored| Reply::Value(stored.to_versioned())))
+fn reply_with(cx: &mut Evaluation<'_>, key: &[u8], stored: Option<Stored<'_>>) -> Evaluated {
+    let Some(Stored { revision, expires_at_ms, .. }) = stored else { return Ok(Reply::Missing) };
+    cx.spend(Limit::ReplyBytes, len_of(stored) as u64)?;
+    Ok(Reply::Value(Versioned { value: read_all(cx, key, stored)?.into_owned().into(), revision, expires_at_ms }))
 }
 
 fn put(cx: &mut Evaluation<'_>, put: &Put) -> Evaluated {
@@ -253,7 +249,7 @@ fn put(cx: &mut Evaluation<'_>, put: &Put) -> Evaluated {
     let unmet = match (put.mode, stored, &put.condition) {
         (PutMode::Create, Some(_), _) => Some(CommandError::KeyExists),
         (PutMode::Update, None, _) => Some(CommandError::KeyMissing),
-        (_, _, Some(condition)) => condition.check(stored)?,
+        (_, _, Some(condition)) => condition.check(cx, &put.key, stored)?,
         (_, _, None) => None,
     };
     match unmet {
@@ -275,7 +271,7 @@ fn put(cx: &mut Evaluation<'_>, put: &Put) -> Evaluated {
             None => {}
         },
     }
-    if put.return_previous { reply_with(cx, stored) } else { Ok(Reply::Written(cx.context.revision)) }
+    if put.return_previous { reply_with(cx, &put.key, stored) } else { Ok(Reply::Written(cx.context.revision)) }
 }
 
 fn put_many(cx: &mut Evaluation<'_>, entries: &[(Bytes, Bytes)], only_if_none_exists: bool) -> Evaluated {
@@ -298,25 +294,23 @@ fn put_many(cx: &mut Evaluation<'_>, entries: &[(Bytes, Bytes)], only_if_none_ex
 /// Writes at `offset`, or appends. Unlike an empty append, an empty write changes nothing.
 fn write_part(cx: &mut Evaluation<'_>, key: &Bytes, offset: Option<u64>, bytes: &[u8]) -> Evaluated {
     let stored = string(cx, key)?;
-    let present = or_empty(stored);
+    let present = len_of(stored) as u64;
     if bytes.is_empty() && offset.is_some() {
-        return Ok(Reply::Integer(present.len() as i64));
+        return Ok(Reply::Integer(present as i64));
     }
-    let start = offset.unwrap_or(present.len() as u64);
-    let len = start.saturating_add(bytes.len() as u64).max(present.len() as u64);
-    cx.check_value_len(len)?;
-    let mut value = Vec::with_capacity(len as usize);
-    value.extend_from_slice(present);
-    value.resize(len as usize, 0);
-    value[start as usize..][..bytes.len()].copy_from_slice(bytes);
-    replace(cx, key, stored, value.into())?;
+    let start = offset.unwrap_or(present);
+    let len = start.saturating_add(bytes.len() as u64).max(present);
+    let mut editor = Editor::open(cx, key, stored, len)?;
+    editor.set(cx, start as usize, bytes)?;
+    editor.save(cx)?;
     cx.notify(EventClass::String, if offset.is_some() { "setrange" } else { "append" }, key);
     Ok(Reply::Integer(len as i64))
 }
 
 fn increment(cx: &mut Evaluation<'_>, key: &Bytes, by: i64) -> Evaluated {
     let stored = string(cx, key)?;
-    let present = stored.map_or(Some(0), Stored::to_integer).ok_or(CommandError::NotAnInteger)?;
+    let present =
+        stored.map_or(Ok(Some(0)), |stored| read_integer(cx, key, stored))?.ok_or(CommandError::NotAnInteger)?;
     let sum = present.checked_add(by).ok_or(CommandError::IntegerOverflow)?;
     replace(cx, key, stored, sum.to_string().into())?;
     cx.notify(EventClass::String, "incrby", key);
@@ -325,7 +319,8 @@ fn increment(cx: &mut Evaluation<'_>, key: &Bytes, by: i64) -> Evaluated {
 
 fn increment_float(cx: &mut Evaluation<'_>, key: &Bytes, by: &[u8]) -> Evaluated {
     let stored = string(cx, key)?;
-    let text = stored.map_or(&b"0"[..], |stored| stored.value);
+    let start = read(cx, key, stored, 0..Float::MAX_TEXT_LEN + 1)?;
+    let text = if stored.is_some() { &start[..] } else { b"0" };
     cx.spend(Limit::Work, Float::work_to_parse(text) + Float::work_to_parse(by))?;
     let (present, by) = Float::parse(text).zip(Float::parse(by)).ok_or(CommandError::NotAFloat)?;
     let sum = present.checked_add(by).ok_or(CommandError::FloatOverflow)?;
@@ -336,14 +331,14 @@ fn increment_float(cx: &mut Evaluation<'_>, key: &Bytes, by: &[u8]) -> Evaluated
     Ok(Reply::Bytes(sum))
 }
 
-/// Returns bytes `start..=end` of a value, with the index semantics of Redis' `GETRANGE`.
-fn part_of(value: &[u8], start: i64, end: i64) -> &[u8] {
-    let len = value.len() as i64;
+/// Returns the offsets of bytes `start..=end` in `len` bytes, with the index semantics of Redis' `GETRANGE`.
+fn part_of(len: usize, start: i64, end: i64) -> Range<usize> {
+    let len = len as i64;
     let from_start = |position: i64| if position < 0 { position.saturating_add(len) } else { position };
     if start < 0 && end < 0 && start > end {
-        return &[];
+        return 0..0;
     }
     let start = from_start(start).max(0);
     let end = from_start(end).max(0).min(len - 1);
-    if start > end { &[] } else { &value[start as usize..=end as usize] }
+    if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }

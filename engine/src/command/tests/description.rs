@@ -47,7 +47,7 @@ impl View for Confined<'_> {
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
-        assert!(self.2.reaches_nodes() && !key.space.is_database(), "{key:?} is out of reach");
+        assert!(self.2.may_reach_nodes() && !key.space.is_database(), "{key:?} is out of reach");
         self.0.fetch(key, visit)
     }
 
@@ -74,7 +74,7 @@ fn check_footprint(Step { command, context }: &Step, state: &MapState) -> Outcom
     let view: &dyn View = if is_unconfined { state } else { &Confined(state, &named, command) };
     let (outcome, mut seen) = (evaluate(command, view, *context).unwrap(), BTreeSet::new());
     let is_written =
-        |key: &KeyBuf| named.get(key) == Some(&Access::Write) || !key.space.is_database() && command.reaches_nodes();
+        |key: &KeyBuf| named.get(key) == Some(&Access::Write) || !key.space.is_database() && command.may_reach_nodes();
     for (index, effect) in outcome.effects.iter().enumerate() {
         match effect {
             Effect::Flush => assert!(index == 0 && is_unconfined, "a flush is the first effect, on everything"),

@@ -70,6 +70,7 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(DatabaseCommand::RankBySize(RangeQuery::new(Range::all(), 2)).into());
     all.extend(row().map(|operation| RowCommand { key: key(), operation }.into()));
     all.push(Action::Finalize(ClusterVersion::V8).into());
+    all.push(apply_with_chunks());
     all
 }
 
@@ -94,6 +95,13 @@ fn apply(flush: Flush) -> Command {
         Message::Event(KeyEvent { name: "hset".into(), key: key().into(), flags: "Kh".parse().unwrap() }),
     ];
     Apply { guard: Guard { revision: Revision::from_raw(8), now_ms: 9 }, effects, messages, flush: Some(flush) }.into()
+}
+
+fn apply_with_chunks() -> Command {
+    let head =
+        Effect::Put { key: key().into(), value_type: ValueType::ChunkedString, value: "head".into(), expires_at_ms: 0 };
+    let guard = Guard { revision: Revision::from_raw(8), now_ms: 9 };
+    Apply { guard, effects: vec![head], messages: Vec::new(), flush: None }.into()
 }
 
 fn delivery() -> [DeliveryCommand; 2] {
@@ -137,7 +145,7 @@ fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
     all.extend(forms.map(|form| KeyspaceCommand::TimeToLive { key: key(), form }));
     let rules = [Always, IfNone, IfSome, IfLater, IfEarlier, IfSomeAndEarlier];
     all.extend(rules.map(|rule| KeyspaceCommand::SetExpiry { key: key(), expiry: Expiry::InMs(500), rule }));
-    all.push(KeyspaceCommand::Read { keys: vec![key()], types: (0..).map_while(ValueType::from_number).collect() });
+    all.push(KeyspaceCommand::Read { keys: vec![key()], types: (0..6).map_while(ValueType::from_number).collect() });
     let properties = [Type, Encoding, References, IdleTime, Frequency, Size];
     all.extend(properties.map(|property| KeyspaceCommand::Inspect { key: key(), property }));
     let tree = TreeId::new(Revision::from_raw(7), 1);

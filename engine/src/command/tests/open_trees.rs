@@ -10,7 +10,7 @@ use crate::testing::strategies::{MAX_VALUE_LEN, history};
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, proptest};
 
-const LIMITS: [Limit; 4] = [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects];
+const LIMITS: [Limit; 5] = [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::ChunkWork];
 
 /// Executes the commands of a transaction, which share a revision.
 #[derive(Default)]
@@ -48,7 +48,7 @@ proptest! {
     fn open_trees_change_nothing(steps in history(1..=150), shortages in vec((0..16_usize, 0..12_u64), 150)) {
         let mut comparison = Comparison::default();
         for (step, (kind, left)) in steps.iter().zip(shortages) {
-            let shortage = LIMITS.get(kind).map(|limit| (*limit, left * [1000, 2, 60, 1][kind]));
+            let shortage = LIMITS.get(kind).map(|limit| (*limit, left * [1000, 2, 60, 1, 1000][kind]));
             let context = Context { revision: Revision::from_raw(1 + step.context.revision.get() / 20), ..step.context };
             for command in step.command.parts().iter().filter(|part| part.check_keys().is_ok()) {
                 comparison.execute(command, context, shortage);

@@ -22,6 +22,8 @@ struct Check<'t, 'f> {
     tree: Option<TreeId>,
     last_number: u64,
     has_keys: bool,
+    /// For a chunked string, the bytes of each chunk but the last.
+    chunk_len: Option<u64>,
     data_len: u64,
 }
 
@@ -37,8 +39,13 @@ pub(crate) fn check_collection(owner: Key<'_>, stored: Stored<'_>, take: &mut Ta
     {
         return defect("its anchor is missing or names another key");
     }
-    let has_keys = stored.value_type != ValueType::List;
-    let mut check = Check { take, tree: head.tree, last_number: head.last_number, has_keys, data_len: 0 };
+    let chunk_len = match (stored.value_type, head.chunk_len()) {
+        (ValueType::ChunkedString, None) => return defect("the sizes in its head are wrong"),
+        (ValueType::ChunkedString, Some(len)) => Some(len as u64),
+        _ => None,
+    };
+    let has_keys = stored.value_type != ValueType::List && chunk_len.is_none();
+    let mut check = Check { take, tree: head.tree, last_number: head.last_number, has_keys, chunk_len, data_len: 0 };
     check.subtree(&root, &[], None)?;
     let has_other_entries = matches!(stored.value_type, ValueType::SortedSet | ValueType::Stream);
     let is_counted = head.elements == root.count() || has_other_entries && head.elements < root.count();
@@ -57,6 +64,9 @@ impl Check<'_, '_> {
                 return Err(CheckError::Defect("its entries are out of order".into()));
             }
             let Some(tree) = self.tree.filter(|_| !node.is_leaf()) else {
+                if self.chunk_len.is_some_and(|len| !self.data_len.is_multiple_of(len) || value.len() as u64 > len) {
+                    return Err(CheckError::Defect("a chunk has the wrong length".into()));
+                }
                 self.data_len += (key.len() + value.len()) as u64;
                 continue;
             };

@@ -12,7 +12,8 @@
 use super::node::{Link, Node};
 use crate::command::encoding::varint;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{Limit, MAX_KEY_LEN, Stored};
+use crate::command::sizes::CHUNK_LEN;
+use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, MAX_KEY_LEN, Stored};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -109,7 +110,7 @@ impl NodeId {
     }
 }
 
-/// The record under a collection's key.
+/// The record under the key of a collection or of a chunked string.
 #[derive(Debug, Clone, Copy)]
 pub struct Head<'a> {
     /// The tree, if the collection has nodes.
@@ -124,7 +125,7 @@ pub struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
-    /// Decodes a version. Returns `None` if it is a string or malformed.
+    /// Decodes a version. Returns `None` if it is a plain string or malformed.
     #[inline]
     pub fn of(stored: Stored<'a>) -> Option<Head<'a>> {
         if stored.value_type == ValueType::String { None } else { Head::decode(stored.value) }
@@ -139,6 +140,13 @@ impl<'a> Head<'a> {
     /// Returns whether a version is the head of this tree.
     pub(crate) fn names(stored: Stored<'_>, tree: TreeId) -> bool {
         Head::has_nodes(stored.value_type, stored.value) && stored.value[1..].starts_with(&tree.0)
+    }
+
+    /// Returns the bytes of a string's chunks, which are its metadata, or `None` if they do not match its sizes.
+    pub(in crate::command) fn chunk_len(mut self) -> Option<usize> {
+        let len = varint::take(&mut self.metadata).filter(|len| (1..=CHUNK_LEN as u64).contains(len))?;
+        let is_valid = self.data_len <= HIGHEST_MAX_VALUE_LEN as u64 && self.elements == self.data_len.div_ceil(len);
+        is_valid.then_some(len as usize)
     }
 
     pub(super) fn decode(mut value: &'a [u8]) -> Option<Head<'a>> {

@@ -4,7 +4,7 @@ use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError};
 use crate::command::{
     Action, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND,
-    Publish, Put, PutMode, Reply, StringCommand,
+    Publish, Put, PutMode, Reply,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -156,7 +156,7 @@ fn stored_bytes_are_bounded() {
 #[test]
 fn drafted_effects_are_bounded_for_the_whole_draft() {
     let engine = open(1 << 20);
-    let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
+    let rewrite = put("key", vec![0; 1_000_000]);
     let mut draft = begin(&engine, 1, 1000);
     let kept = (0..40).filter_map(|_| {
         draft.evaluate(&rewrite).unwrap();
@@ -170,7 +170,11 @@ fn drafted_effects_are_bounded_for_the_whole_draft() {
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn call_beyond_any_limit_of_a_transaction_logs_only_its_last_record() {
     let engine = open(1 << 20);
-    let rewrite = StringCommand::WritePart { key: "key".into(), offset: 1_000_000, bytes: "x".into() }.into();
+    let context = Context { revision: Instance::ZERO.revision(0), now_ms: 0, max_value_len: 1 << 20 };
+    engine.store().execute(&put("long", vec![0; 1_000_000]), context).unwrap();
+    let rewrite =
+        KeyspaceCommand::Copy { source: "long".into(), destination: "key".into(), database: None, replace: true }
+            .into();
     let delete = KeyspaceCommand::Delete { keys: vec!["key".into(); MAX_KEYS_PER_COMMAND + 1] }.into();
     let calls =
         [(put("key", "x"), MAX_KEYS_PER_COMMAND + 1), (rewrite, 700), (put("key", vec![0; 1 << 20]), 33), (delete, 1)];

@@ -223,10 +223,10 @@ impl World {
             check(model, *now_ms, |command| pin.read(command).unwrap());
             for (key, _) in self.model.entries().iter().chain(model.entries()) {
                 let found =
-                    pin.read_key(key.as_key(), |stored| stored.map(|stored| stored.to_entry(&key.name, true))).unwrap();
+                    pin.read_key(key.as_key(), |stored| stored.map(|it| it.to_entry(&key.name, false))).unwrap();
                 assert_eq!(
                     found,
-                    model.get(key.as_key(), *now_ms).map(|record| entry(&key.name, record, true)),
+                    model.get(key.as_key(), *now_ms).map(|record| entry(&key.name, record, false)),
                     "{key:?} at {:?}",
                     pin.instance()
                 );

@@ -7,7 +7,8 @@ use crate::command::family::keyspace::ExpiryRule;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::sorted_set::{Rule, SortedSetOperation};
 use crate::command::{
-    Command, Context, Double, Expiry, Head, KeyspaceCommand, ListCommand, OrphanPart, Reply, SortedSetCommand,
+    Command, Context, Double, Expiry, Head, KeyspaceCommand, ListCommand, OrphanPart, Put, PutMode, Reply,
+    SortedSetCommand, StringCommand,
 };
 use crate::engine::{Engine, OrphanCursor};
 use crate::env::sim::environment;
@@ -126,6 +127,20 @@ fn lost_command_leaks_nothing() {
     assert_eq!((bench.engine.store().orphan_count(), bench.damage().len()), (1, 0));
     bench.reap(10);
     assert_eq!(bench.engine.store().live_bytes(), 0);
+}
+
+#[test]
+fn replaced_chunks_are_reaped() {
+    let mut bench = Bench::new(REAL_NODES);
+    let set = Put::new(PutMode::Upsert, "session", vec![7; 50_000]);
+    for _ in 0..3 {
+        bench.run(set.clone());
+        bench.run(StringCommand::Append { key: "session".into(), bytes: "x".into() });
+    }
+    assert_eq!((bench.engine.store().orphan_count(), bench.damage().len()), (2, 0));
+    bench.reap(10);
+    assert_eq!(bench.run(StringCommand::Read { key: "session".into() }).data_len(), 50_001);
+    assert!(bench.engine.store().live_bytes() < 56_000);
 }
 
 #[test]

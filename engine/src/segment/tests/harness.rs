@@ -38,7 +38,7 @@ pub(super) fn space(number: usize) -> Space {
 
 /// Derives the type and the expiry from the revision, so that overwrites change both.
 fn content(value: &[u8], revision: Revision) -> Content<'_> {
-    let value_type = ValueType::from_number((revision.instance().get() % 6) as u8).unwrap();
+    let value_type = ValueType::from_number((revision.instance().get() % 7) as u8).unwrap();
     Content { value: Some(value), value_type, revision, expires_at_ms: revision.get() % 3 }
 }
 

@@ -27,6 +27,12 @@ pub(super) fn write() -> impl Strategy<Value = StringCommand> {
     ]
 }
 
+/// Generates a short write into a string, which makes it long enough to be chunked.
+pub(super) fn edit() -> impl Strategy<Value = StringCommand> {
+    (key(), 4..MAX_VALUE_LEN as u64 - 4, vec(b'0'..=b'9', 1..5))
+        .prop_map(|(key, offset, bytes)| StringCommand::WritePart { key, offset, bytes: bytes.into() })
+}
+
 pub(super) fn read() -> impl Strategy<Value = StringCommand> {
     let output = prop_oneof![
         Just(SubsequenceOutput::Bytes),

@@ -215,7 +215,7 @@ impl Replica {
     fn compare_database(&self, oracle: &Oracle, database: Space) -> Result<(), Fault> {
         // At time 0 nothing has expired.
         let (context, records) = (context(self.instance, 0, 0), oracle.model.visible(database, 0));
-        let expected: Vec<_> = records.map(|(name, record)| entry(name, record, true)).collect();
+        let expected: Vec<_> = records.map(|(name, record)| entry(name, record, false)).collect();
         for (read, reply) in oracle.model.read_back(database, 0) {
             assert_eq!(self.engine.store().execute(&read, context)?, reply, "{read:?}");
         }
@@ -224,7 +224,7 @@ impl Replica {
             let stored = self
                 .engine
                 .store()
-                .read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_entry(key, true)))?;
+                .read(Key::new(database, key), 0, |stored| stored.map(|it| it.to_entry(key, false)))?;
             assert_eq!(stored.as_ref(), Some(entry));
         }
         let mut fault = None;

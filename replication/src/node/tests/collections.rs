@@ -11,7 +11,7 @@ use bytes::Bytes;
 use skink_engine::command::family::hash::{HashOperation, Parts};
 use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{
-    Command, DatabaseCommand, HashCommand, KeyspaceCommand, ListCommand, ReadTime, Reply, Transaction,
+    Command, DatabaseCommand, HashCommand, KeyspaceCommand, ListCommand, ReadTime, Reply, StringCommand, Transaction,
 };
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::error::Fault;
@@ -129,6 +129,20 @@ fn wide_commands_fetch_a_level_per_round_trip() {
         ("HGETALL", vec![hash("new", HashOperation::GetAll(Parts::Both))], 2),
     ] {
         let (taken, pulled) = cost(in_handoff(set("new", 0..FIELDS)), commands);
+        assert!(taken <= ORDERING + passes * LEVELS && pulled > 100, "{name}: {taken} round trips, {pulled} keys");
+    }
+}
+
+#[test]
+fn commands_on_a_chunked_string_fetch_a_level_per_round_trip() {
+    let write = |offset| Command::from(StringCommand::WritePart { key: "new".into(), offset, bytes: "x".into() });
+    let singles = || (0..150).map(|number| write(number * 1024)).collect();
+    for (name, commands, passes) in [
+        ("pipeline", singles(), 1),
+        ("MULTI", vec![transaction(singles())], 1),
+        ("GET", vec![StringCommand::Read { key: "new".into() }.into()], 2),
+    ] {
+        let (taken, pulled) = cost(in_handoff(transaction(vec![write(200_000), write(0)])), commands);
         assert!(taken <= ORDERING + passes * LEVELS && pulled > 100, "{name}: {taken} round trips, {pulled} keys");
     }
 }

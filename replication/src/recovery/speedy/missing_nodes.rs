@@ -132,7 +132,7 @@ impl OutOfOrder<'_> {
             let part = self.state.log.partial(instance).filter(|part| !part.is_done(number));
             let Some(command) = part.and_then(|part| part.loaded()?.command(number)) else { continue };
             let has_nodes = self.state.awaited_nodes.get(&id).is_some_and(Vec::is_empty);
-            if !command.reaches_nodes() || has_nodes || self.awaits_nodes(id) {
+            if !command.may_reach_nodes() || has_nodes || self.awaits_nodes(id) {
                 continue;
             }
             match engine

@@ -12,7 +12,7 @@ use crate::redis::{ExportRequest, Shape};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, View, Walk,
+    Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, StringCommand, View, Walk,
 };
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
@@ -72,15 +72,21 @@ impl Snapshot {
 
     /// Answers `STATEMENT NEXT`.
     pub(crate) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
-        let entries = self.page(self.database.unwrap_or_default(), self.position.clone())?;
-        Ok((Reply::Entries { entries, is_truncated: false }, Shape::Rows))
+        Ok(match self.page(self.database.unwrap_or_default(), self.position.clone())? {
+            Ok(entries) => (Reply::Entries { entries, is_truncated: false }, Shape::Rows),
+            Err(error) => (error, Shape::Plain),
+        })
     }
 
     /// Answers `EXPORT NEXT`. A collection without nodes comes with its elements, which saves a round trip, unless it
     /// is a stream, which has more than its entries.
     fn export_page(&mut self, database: Space, after: Option<Bytes>) -> Result<(Reply, Shape), Fault> {
         let (mut keys, mut replies) = (Vec::new(), Vec::new());
-        for entry in self.page(database, after)? {
+        let entries = match self.page(database, after)? {
+            Ok(entries) => entries,
+            Err(error) => return Ok((error, Shape::Plain)),
+        };
+        for entry in entries {
             keys.push(entry.key.clone());
             if entry.value_type == ValueType::String {
                 replies.push(Reply::Value(entry.version));
@@ -97,8 +103,8 @@ impl Snapshot {
         Ok((Reply::Array(replies), Shape::RowsOf(keys)))
     }
 
-    /// Returns the entries after a key, or none at the end.
-    fn page(&mut self, database: Space, after: Option<Bytes>) -> Result<Vec<Entry>, Fault> {
+    /// Returns the entries after a key, or none at the end. If a value cannot be read, returns that reply instead.
+    fn page(&mut self, database: Space, after: Option<Bytes>) -> Result<Result<Vec<Entry>, Reply>, Fault> {
         let (range, order) = (self.query.narrowed(), self.query.order);
         let range = after.map_or_else(|| range.clone(), |key| range.after(key, order));
         let matcher = self.query.pattern.as_ref().map(Pattern::matcher);
@@ -108,16 +114,25 @@ impl Snapshot {
             let is_selected =
                 stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|glob| glob.matches(key));
             if is_selected && entries.len() < max_rows {
-                bytes += key.len() + stored.value.len();
+                bytes += key.len() + stored.value_len();
                 entries.push(stored.to_entry(key, true));
             }
             if entries.len() < max_rows && bytes < PAGE_BYTES { Walk::On } else { Walk::Stop }
         })?;
+        // The entry of a chunked string lacks its value.
+        for entry in entries.iter_mut().filter(|entry| entry.value_type == ValueType::String) {
+            if entry.size > entry.version.value.len() as u64 {
+                match self.read(&Command::new(database, StringCommand::Read { key: entry.key.clone() }))? {
+                    Reply::Value(version) => entry.version = version,
+                    error => return Ok(Err(error)),
+                }
+            }
+        }
         self.position = entries.last().map(|entry| entry.key.clone());
         if self.query.limit != u32::MAX {
             self.query.limit -= entries.len() as u32;
         }
-        Ok(entries)
+        Ok(Ok(entries))
     }
 }
 

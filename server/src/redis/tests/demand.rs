@@ -15,6 +15,11 @@ const WRITES: &str = "
     SET string LONG
     APPEND string x
     EXPIRE string 100
+    SETRANGE string 700000 LONG
+    COPY string string2
+    SET session LONG
+    GETEX session EX 100
+    SETBIT session 8000000 1
     MSET * key# #
     DEL * key#
     SETBIT bits 4000000 1; BITOP NOT inverse bits; COPY inverse copy; RENAME string moved; COPY moved again

@@ -187,7 +187,7 @@ impl Keyspace<'_> {
             let expiry = vec![b"PEXPIRETIME".as_slice(), key];
             let size = match value_type(name) {
                 None => return [expiry, vec![], vec![]],
-                Some(ValueType::String) => return [expiry, vec![b"STRLEN", key], vec![]],
+                Some(ValueType::String | ValueType::ChunkedString) => return [expiry, vec![b"STRLEN", key], vec![]],
                 Some(ValueType::List) => "LLEN",
                 Some(ValueType::Set) => "SCARD",
                 Some(ValueType::Hash) => "HLEN",
@@ -231,7 +231,7 @@ impl Keyspace<'_> {
     pub fn read_small(&mut self, infos: &[KeyInfo]) -> Result<Vec<Option<Value>>, PageError> {
         let requests = infos.iter().map(|info| -> Vec<&[u8]> {
             match info.small().map(|shape| shape.value_type) {
-                Some(ValueType::String) => vec![b"GET", &info.key],
+                Some(ValueType::String | ValueType::ChunkedString) => vec![b"GET", &info.key],
                 Some(ValueType::List) => vec![b"LRANGE", &info.key, b"0", b"-1"],
                 Some(ValueType::Set) => vec![b"SMEMBERS", &info.key],
                 Some(ValueType::Hash) => vec![b"HGETALL", &info.key],

@@ -202,7 +202,7 @@ impl Record<'_> {
             return vec![View::Error(format!("NOPERM reading the {name} {key} needs permission to run '{command}'"))];
         };
         let (columns, pager): (&[&str], _) = match value_type {
-            ValueType::String | ValueType::List => (&["key", "index", "value"], "LRANGE"),
+            ValueType::String | ValueType::ChunkedString | ValueType::List => (&["key", "index", "value"], "LRANGE"),
             ValueType::Set => (&["key", "member"], "SSCAN"),
             ValueType::SortedSet => (&["key", "member", "score"], "ZRANGE"),
             ValueType::Hash => (&["key", "field", "value"], "HSCAN"),
@@ -243,7 +243,7 @@ impl Record<'_> {
 /// Returns a size such as `3 fields`.
 fn amount(collection: &Collection) -> String {
     let (one, many) = match collection.value_type {
-        ValueType::String | ValueType::List => ("element", "elements"),
+        ValueType::String | ValueType::ChunkedString | ValueType::List => ("element", "elements"),
         ValueType::Set | ValueType::SortedSet => ("member", "members"),
         ValueType::Hash => ("field", "fields"),
         ValueType::Stream => ("entry", "entries"),

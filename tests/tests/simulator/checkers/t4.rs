@@ -13,8 +13,10 @@ const TREE_ID_LEN: usize = 12;
 /// What a run did with trees.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Trees {
-    /// One bit for each type that had a tree of at least three levels.
+    /// One bit for each type of collection that had a tree of at least three levels.
     pub deep_types: u8,
+    /// The writes to chunked strings.
+    pub chunked_writes: usize,
     /// The nodes and anchors that were reaped.
     pub reaped: usize,
 }
@@ -31,6 +33,7 @@ pub fn check(world: &World) -> Result<Trees, String> {
             for effect in &effects {
                 match effect {
                     Effect::Put { key, value, .. } if key.space == Space::NODES => has_branch |= value[0] > 0,
+                    Effect::Put { value_type: ValueType::ChunkedString, .. } => trees.chunked_writes += 1,
                     Effect::Put { value_type, .. } if *value_type != ValueType::String => {
                         types = 1 << *value_type as u8
                     }

@@ -18,6 +18,23 @@ fn noise(len: usize, mut state: u64) -> Vec<u8> {
     bytes
 }
 
+/// These requests read strings without evaluating a command on their keys.
+#[test]
+fn chunked_string_is_read_whole_on_every_path() {
+    let _watchdog = Watchdog::minutes(5, "chunked_string_is_read_whole_on_every_path");
+    let server = Server::start(&["--segments", "8"]);
+    let (mut wire, mut value) = (server.wire(), noise(50_000, 7));
+    assert_eq!(wire.call(&[b"SET", b"k", &value]), b"+OK\r\n");
+    wire.exchange("APPEND k x; TYPE k", ":50001; +string");
+    value.push(b'x');
+    let bulk = [b"$50001\r\n", &value[..], b"\r\n"].concat();
+    assert!(wire.say("EXPORT BEGIN").starts_with('*'));
+    for words in [&[&b"GET"[..], b"k"][..], &[b"EXPORT", b"NEXT", b"0"], &[b"STATEMENT", b"READ WHERE KEY LIKE 'k%'"]] {
+        let reply = wire.call(words);
+        assert!(reply.windows(bulk.len()).any(|part| part == bulk), "{:.200}", reply.escape_ascii().to_string());
+    }
+}
+
 #[test]
 fn value_size_limit_is_exact() {
     let _watchdog = Watchdog::minutes(5, "value_size_limit_is_exact");

@@ -2,12 +2,12 @@
 //! 16.
 
 use crate::command::description::Cost;
+use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::family::string::{or_empty, replace, string};
+use crate::command::family::chunks::{Editor, string};
 use crate::command::{EventClass, Limit, Reply, Usage};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 
 const WORK_PER_FIELD: u64 = 256;
 
@@ -89,37 +89,36 @@ impl Field {
 }
 
 pub(super) fn describe(fields: &[Field]) -> (Usage, Cost) {
-    let rewrites = Some(Field::written_len(fields)).filter(|len| *len > 0);
-    let cost = Cost { rewrites, work: WORK_PER_FIELD * fields.len() as u64, ..Cost::SMALL };
-    (if rewrites.is_some() { Usage::Update } else { Usage::Read }, cost)
+    let (usage, cost) = match Field::written_len(fields) {
+        0 => (Usage::Read, Cost::SMALL),
+        len => (Usage::Update, Cost::edits(fields.len() as u32, len)),
+    };
+    (usage, Cost { work: WORK_PER_FIELD * fields.len() as u64, ..cost })
 }
 
 /// Returns the result of each field.
 pub(super) fn evaluate(cx: &mut Evaluation<'_>, key: &Bytes, fields: &[Field]) -> Evaluated<Vec<Reply>> {
     let (stored, len) = (string(cx, key)?, Field::written_len(fields));
     cx.spend(Limit::Work, WORK_PER_FIELD * fields.len() as u64)?;
-    cx.check_value_len(len)?;
-    // Only a change copies the value.
-    let mut value = Cow::Borrowed(or_empty(stored));
-    if value.len() < len as usize {
-        value.to_mut().resize(len as usize, 0);
-    }
-    let results = fields.iter().map(|field| apply(&mut value, field).map_or(Reply::Null, Reply::Integer)).collect();
-    if let Cow::Owned(value) = value {
-        replace(cx, key, stored, value.into())?;
+    let (mut editor, mut results) = (Editor::open(cx, key, stored, len)?, Vec::with_capacity(fields.len()));
+    fields.iter().try_each(|field| {
+        let (start, mut window) = (field.offset as usize / 8, [0; 16]);
+        let len = (field.offset % 8 + field.encoding.width()).div_ceil(8) as usize;
+        editor.get(cx, start, &mut window[..len])?;
+        let before = window;
+        results.push(apply(&mut window, field).map_or(Reply::Null, Reply::Integer));
+        if window == before { Ok(()) } else { editor.set(cx, start, &window[..len]) }
+    })?;
+    if editor.save(cx)? {
         cx.notify(EventClass::String, "setbit", key);
     }
     Ok(results)
 }
 
-/// Performs a field's action and returns its reply. For a write, the value must already contain the field.
-fn apply(value: &mut Cow<'_, [u8]>, field: &Field) -> Option<i64> {
+/// Performs a field's action on the bytes that start with the field, and returns its reply.
+fn apply(bytes: &mut [u8; 16], field: &Field) -> Option<i64> {
     let Field { encoding, offset, action } = *field;
-    let start = (offset as usize / 8).min(value.len());
-    let len = (value.len() - start).min(16);
-    let mut window = [0; 16];
-    window[..len].copy_from_slice(&value[start..start + len]);
-    let (window, shift) = (u128::from_be_bytes(window), 128 - offset % 8 - encoding.width());
+    let (window, shift) = (u128::from_be_bytes(*bytes), 128 - offset % 8 - encoding.width());
     let old = wrapped((window >> shift) as i128, encoding);
     let (new, reply) = match action {
         FieldAction::Get => (old, old),
@@ -132,11 +131,8 @@ fn apply(value: &mut Cow<'_, [u8]>, field: &Field) -> Option<i64> {
             (sum, sum)
         }
     };
-    if new != old {
-        let flipped = (old ^ new).cast_unsigned() & (u64::MAX >> (64 - encoding.width()));
-        let window = (window ^ (u128::from(flipped) << shift)).to_be_bytes();
-        value.to_mut()[start..start + len].copy_from_slice(&window[..len]);
-    }
+    let flipped = (old ^ new).cast_unsigned() & (u64::MAX >> (64 - encoding.width()));
+    *bytes = (window ^ (u128::from(flipped) << shift)).to_be_bytes();
     Some(reply)
 }
 

@@ -7,10 +7,9 @@
 //! Among equally long subsequences, the result is the one found by going back from the ends of both values: take equal
 //! bytes, otherwise skip a byte of the second value unless that shortens the result.
 
-use super::or_empty;
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::family::chunks::{len_of, read_all};
 use crate::command::{CommandError, Limit, Reply};
-use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -44,11 +43,11 @@ pub(super) fn work(lens: &[usize]) -> u64 {
 
 pub(super) fn evaluate(cx: &mut Evaluation<'_>, keys: &[Bytes; 2], output: SubsequenceOutput) -> Evaluated {
     let stored = [cx.lookup(&keys[0])?, cx.lookup(&keys[1])?];
-    if stored.iter().flatten().any(|stored| stored.value_type != ValueType::String) {
+    if stored.iter().flatten().any(|stored| stored.of_string().is_err()) {
         return Err(CommandError::Other("The specified keys must contain string values".into()).into());
     }
-    let [first, second] = stored.map(or_empty);
-    cx.spend(Limit::Work, work(&[first.len(), second.len()]))?;
+    cx.spend(Limit::Work, work(&stored.map(len_of)))?;
+    let (first, second) = (&read_all(cx, &keys[0], stored[0])?, &read_all(cx, &keys[1], stored[1])?);
     let (matches, integer) = (matches(first, second), |number: usize| Reply::Integer(number as i64));
     let len = integer(matches.iter().map(|it| it.len).sum());
     Ok(match output {

@@ -158,7 +158,9 @@ fn member(number: u64) -> Bytes {
 fn insert(value_type: ValueType, key: &Bytes, elements: impl Iterator<Item = Bytes>) -> Command {
     let key = key.clone();
     match value_type {
-        ValueType::String => Put::new(PutMode::Upsert, key, elements.flatten().collect::<Bytes>()).into(),
+        ValueType::String | ValueType::ChunkedString => {
+            Put::new(PutMode::Upsert, key, elements.flatten().collect::<Bytes>()).into()
+        }
         ValueType::Hash => {
             let entries = elements.map(|field| (field.clone(), field.len().to_string().into())).collect();
             HashCommand { key, operation: HashOperation::Set { entries, counts: true } }.into()
@@ -271,7 +273,7 @@ fn changes(value_type: ValueType, key: &Bytes, numbers: std::ops::Range<u64>, le
     let (side, order) = [(Side::Left, Order::Ascending), (Side::Right, Order::Descending)][first as usize % 2];
     let sample = Sample { count: Some(count as i64), seed: first };
     match value_type {
-        ValueType::String => Vec::new(),
+        ValueType::String | ValueType::ChunkedString => Vec::new(),
         ValueType::Hash => [
             HashOperation::Delete { fields: members },
             HashOperation::Set { entries: vec![(member(first), member(len))], counts: true },

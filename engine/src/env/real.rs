@@ -3,7 +3,7 @@
 use super::map::{Appender, Backing, PrivateBytes};
 use super::mapped;
 use super::{Clock, Disk, DiskFile, Limits, Metadata, Open, owner};
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
+use rustix::fs::{FallocateFlags, FlockOperation};
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -34,7 +34,9 @@ impl Disk for RealDisk {
             Open::ReadWrite => options.write(true).open(path),
             Open::CreateNew => owner::create_file(path),
             Open::Durable => {
-                let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
+                // Not rustix's `OFlags::DSYNC`, which has the value of `O_SYNC`. With that, each write also waits for a
+                // journal commit that records the file's modification time.
+                let flags = libc::O_DIRECT | libc::O_DSYNC;
                 match options.write(true).custom_flags(flags).open(path) {
                     Err(error) if error.raw_os_error() == Some(rustix::io::Errno::INVAL.raw_os_error()) => {
                         sync_each_write = true;

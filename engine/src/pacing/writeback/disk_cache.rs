@@ -4,8 +4,9 @@
 //! dirty pages --writeback--> disk write cache --durable write to any file--> stable storage
 //! ```
 //!
-//! A durable write waits for the whole cache to be flushed. An active WAL flushes it continuously. While the WAL is
-//! idle, writeback must flush the cache itself, or the next commit would stall.
+//! A durable write waits for the whole cache to be flushed, unless the disk lets it bypass the cache (FUA). An active
+//! WAL thus either flushes the cache continuously or does not wait for it. While the WAL is idle, writeback must flush
+//! the cache itself, or the next commit could stall.
 
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;

@@ -3,21 +3,20 @@
 use super::{FILE_LEN, FrameKind, LogWriter, scan};
 use crate::env::{Environment, Open};
 use crate::wal::{LogFiles, LogOptions};
-use rustix::fs::OFlags;
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 /// Returns the name and open flags of each file in `folder` that this process has open.
-fn open_flags(folder: &Path) -> Vec<(String, OFlags)> {
-    let mut open: Vec<(String, OFlags)> = Vec::new();
+fn open_flags(folder: &Path) -> Vec<(String, i32)> {
+    let mut open: Vec<(String, i32)> = Vec::new();
     for descriptor in fs::read_dir("/proc/self/fd").unwrap().flatten() {
         let Ok(path) = fs::read_link(descriptor.path()) else { continue };
         if path.parent() == Some(folder) {
             let info = fs::read_to_string(Path::new("/proc/self/fdinfo").join(descriptor.file_name())).unwrap();
             let flags = info.lines().find_map(|line| line.strip_prefix("flags:")).unwrap().trim();
-            let flags = OFlags::from_bits_retain(u32::from_str_radix(flags, 8).unwrap());
+            let flags = i32::from_str_radix(flags, 8).unwrap();
             open.push((path.file_name().unwrap().to_string_lossy().into(), flags));
         }
     }
@@ -34,14 +33,14 @@ fn wal_files_are_opened_with_dsync() {
     environment.disk.create_folder(&folder).unwrap();
     let probe = parent.path().join("probe");
     environment.disk.open(&probe, Open::CreateNew).unwrap();
-    let direct = OFlags::DIRECT.bits().cast_signed();
-    let probed = fs::OpenOptions::new().write(true).custom_flags(direct).open(&probe);
+    let probed = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&probe);
     probed.expect("this test needs a target directory that supports direct I/O");
     let new_files = || Arc::new(LogFiles::new(&environment, &folder, LogOptions { file_len: FILE_LEN, spares: 2 }, 77));
     let is_durable = |names: &[&str]| {
         let open = open_flags(&folder);
         assert_eq!(open.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), names);
-        assert!(open.iter().all(|(_, flags)| flags.contains(OFlags::DSYNC)), "{open:?}");
+        // `O_SYNC` is `O_DSYNC` and one more bit, which adds a journal commit to each write.
+        assert!(open.iter().all(|(_, flags)| flags & libc::O_SYNC == libc::O_DSYNC), "{open:?}");
     };
     // Three cases: created by the writer, prepared in advance, and reopened.
     let (first, second) = ("0000000000000000.log", "0000000000010000.log");

@@ -129,6 +129,9 @@ pub trait DiskFile: Send + Sync {
     fn write_back(&self, offset: u64, len: u64) -> io::Result<()>;
     /// Allocates zeroed space up to `len`. A full disk is reported here rather than on a later write (S4).
     fn allocate(&self, len: u64) -> io::Result<()>;
+    /// Brings an allocated range without data into the page cache, where it may become one unit of writeback. Its
+    /// contents are unspecified afterwards. It must not be longer than 64 KiB.
+    fn populate(&self, range: Range<u64>) -> io::Result<()>;
     /// Returns the free bytes on the file's disk.
     fn free_bytes(&self) -> io::Result<u64>;
     /// Sets the file's length. Shrinking fails with `ResourceBusy` if this process has the file mapped under any name,

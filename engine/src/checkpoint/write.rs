@@ -3,7 +3,7 @@
 use super::{Checkpoints, Retention, quick_check};
 use crate::command::Settings;
 use crate::directory::manifest::{MAX_ORDERING_LEN, Manifest, ProxyPosition};
-use crate::env::map::POPULATE_STEP;
+use crate::env::map::MAX_POPULATE_STEP;
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::{self, SyncGroup};
@@ -221,6 +221,9 @@ impl Checkpoints {
             let file = group.open(path.clone(), Open::ReadWrite)?;
             quick_check::extend_segment(&self.store.segments()[number], file.as_ref())
                 .map_err(Fault::io("extending", &path))?;
+            if let Some(mut guard) = self.store.segments()[number].lock_installed() {
+                guard.installed_mut().note_checkpoint();
+            }
             self.write_back(id, segment.generation, file.as_ref(), start, turns)?;
             if group.is_full() || clock.elapsed() >= synced + SYNC_SOON {
                 group.sync()?;
@@ -276,8 +279,8 @@ impl Checkpoints {
                     installed.begin_writeback(installed.length());
                     break;
                 }
-                // Skip what write-behind has already written, which it does in whole `POPULATE_STEP` units.
-                let written = installed.given() / POPULATE_STEP * POPULATE_STEP;
+                // Skip what write-behind has already written, which it does in whole `MAX_POPULATE_STEP` units.
+                let written = installed.given() / MAX_POPULATE_STEP * MAX_POPULATE_STEP;
                 if at < written {
                     at = written;
                     continue;

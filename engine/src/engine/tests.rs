@@ -20,6 +20,7 @@ mod salvage;
 mod scrub;
 mod syncs;
 mod threads;
+mod write_cost;
 
 use super::{Engine, EngineOptions, Identity, Version};
 use crate::command::{

@@ -21,6 +21,10 @@
 //! (`docs/guide/disaster-recovery.md`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
+mod growth;
+
+pub(crate) use growth::{Growth, MAX_POPULATE_STEP};
+
 use super::limits::Reservation;
 use super::mapped::MappedFile;
 use super::{BLOCK, DiskFile, Limits};
@@ -177,10 +181,9 @@ pub(super) fn trim_heap() {
     };
 }
 
-/// Bounds on how far a file grows ahead of its tail, and the step in which pages are prefaulted.
+/// Bounds on how far a file grows ahead of its tail.
 const GROW_MIN: u64 = 64 << 10;
 const GROW_MAX: u64 = 1 << 20;
-pub(crate) const POPULATE_STEP: u64 = 64 << 10;
 /// A file grows ahead by at most the free disk space divided by this.
 const GROW_PARTS: u64 = 1024;
 
@@ -201,6 +204,10 @@ pub struct Appender {
     allocated: u64,
     /// Pages below this offset are prefaulted for writing.
     populated: u64,
+    /// The end of the whole blocks that an [announced](Appender::prepare_copy) copy will fill, or 0.
+    copy_end: u64,
+    /// The growth beyond `copy_end`.
+    growth: Growth,
     /// The length up to which the file can expect to stay in the page cache.
     cache_share: u64,
 }
@@ -226,6 +233,8 @@ impl Appender {
             tail,
             allocated,
             populated: tail,
+            copy_end: 0,
+            growth: Growth::default(),
             cache_share: u64::MAX,
         }
     }
@@ -356,13 +365,28 @@ impl Appender {
         if end <= self.populated { Ok(()) } else { self.grow(end) }
     }
 
-    /// Allocates space for `len` more bytes in a single request.
+    /// Prepares for a copy of about `len` bytes from a file that this one replaces, and whose `growth` it continues.
+    /// Allocates the space in a single request.
     ///
     /// # Errors
     /// Failure to grow the file. The appender is then unchanged.
-    pub fn allocate(&mut self, len: u64) -> io::Result<()> {
+    pub(crate) fn prepare_copy(&mut self, len: u64, growth: Growth) -> io::Result<()> {
         let wanted = (self.tail + len).next_multiple_of(GROW_MIN).min(self.capacity);
-        if wanted > self.allocated { self.extend(wanted) } else { Ok(()) }
+        if wanted > self.allocated {
+            self.extend(wanted)?;
+        }
+        (self.copy_end, self.growth) = ((self.tail + len) / BLOCK as u64 * BLOCK as u64, growth);
+        Ok(())
+    }
+
+    /// Returns how fast the file grows.
+    pub(crate) fn growth(&self) -> Growth {
+        self.growth
+    }
+
+    /// Records that a checkpoint syncs the file.
+    pub(crate) fn note_checkpoint(&mut self) {
+        self.growth.note_checkpoint();
     }
 
     /// Extends the file to `len` bytes, and its mapping if that is too short.
@@ -424,17 +448,25 @@ impl Appender {
                 result => result?,
             }
         }
-        // Write zeros through the file, then prefault: a first touch through the mapping costs four times as much.
+        self.populate(end)
+    }
+
+    /// Brings the allocated pages up to at least `end` into the page cache, and prefaults them. A first touch through
+    /// the mapping costs four times as much.
+    fn populate(&mut self, end: u64) -> io::Result<()> {
         let start = self.populated.next_multiple_of(BLOCK as u64);
-        let stop = end.next_multiple_of(POPULATE_STEP).min(self.allocated);
+        let stop = match end <= self.copy_end {
+            true => end.next_multiple_of(MAX_POPULATE_STEP).min(self.copy_end),
+            false => end.next_multiple_of(self.growth.step()),
+        };
+        let stop = stop.min(self.allocated);
+        let mut at = start;
+        while at < stop {
+            let next = (at + 1).next_multiple_of(MAX_POPULATE_STEP).min(stop);
+            self.file().populate(at..next)?;
+            at = next;
+        }
         if self.shared.is_file() && start < stop {
-            static ZEROS: [u8; POPULATE_STEP as usize] = [0; POPULATE_STEP as usize];
-            let mut at = start;
-            while at < stop {
-                let step = (stop - at).min(POPULATE_STEP);
-                self.file().write_all_at(&ZEROS[..step as usize], at)?;
-                at += step;
-            }
             // SAFETY: the range is page-aligned, inside the mapping and below the file's length, and populating changes
             // no data. On an old kernel without this call, writes are merely slower.
             let _ = unsafe {
@@ -445,7 +477,8 @@ impl Appender {
                 )
             };
         }
-        self.populated = stop.max(end.min(self.allocated));
+        self.growth.add(stop.saturating_sub(start.max(self.copy_end)));
+        self.populated = stop;
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! The environment of the operating system.
 
-use super::map::{Appender, Backing, PrivateBytes};
+use super::map::{Appender, Backing, MAX_POPULATE_STEP, PrivateBytes};
 use super::mapped;
 use super::{Clock, Disk, DiskFile, Limits, Metadata, Open, owner};
 use rustix::fs::{FallocateFlags, FlockOperation};
@@ -179,6 +179,11 @@ impl DiskFile for RealFile {
             Err(rustix::io::Errno::INTR) => self.allocate(len),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn populate(&self, range: Range<u64>) -> io::Result<()> {
+        static ZEROS: [u8; MAX_POPULATE_STEP as usize] = [0; MAX_POPULATE_STEP as usize];
+        self.file.write_all_at(&ZEROS[..(range.end - range.start) as usize], range.start)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

@@ -47,12 +47,22 @@ struct Content {
     forgotten: Vec<Range<usize>>,
     /// The copy-on-write mappings of the file.
     copies: Vec<Weak<SharedMemory>>,
+    /// The ranges that were populated, each in one call.
+    populated: Vec<Range<u64>>,
 }
 
 impl Content {
     fn new(memory: SharedMemory, durable: Vec<u8>) -> Content {
         let len = durable.len() as u64;
-        Content { memory, len, allocated: len, durable, forgotten: Vec::new(), copies: Vec::new() }
+        Content {
+            memory,
+            len,
+            allocated: len,
+            durable,
+            forgotten: Vec::new(),
+            copies: Vec::new(),
+            populated: Vec::new(),
+        }
     }
 
     /// Changes the live image and the copy-on-write mappings. A real mapping would keep the pages that it has changed.

@@ -10,7 +10,7 @@
 //! See `docs/internals/pacing.md`.
 
 use crate::directory::OpenDirectory;
-use crate::env::map::POPULATE_STEP;
+use crate::env::map::MAX_POPULATE_STEP;
 use crate::store::Store;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -143,7 +143,7 @@ impl Debt {
     /// Returns the dirty bytes that stay in memory, where hot keys are overwritten in place.
     pub(crate) fn dirty_target(&self) -> u64 {
         // Each segment is written back in whole steps, so it may keep one.
-        self.state.lock().unit.max(self.store.segments().len() as u64 * POPULATE_STEP)
+        self.state.lock().unit.max(self.store.segments().len() as u64 * MAX_POPULATE_STEP)
     }
 
     /// Measures how far background work has fallen behind. Takes no segment lock and performs no IO.

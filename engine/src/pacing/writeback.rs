@@ -20,7 +20,7 @@ mod tests;
 pub(crate) use disk_cache::{DiskCache, MAX_UNFLUSHED};
 
 use crate::directory::OpenDirectory;
-use crate::env::map::POPULATE_STEP;
+use crate::env::map::MAX_POPULATE_STEP;
 use crate::error::Fault;
 use crate::pacing::debt::Debt;
 use crate::segment::{Installed, Segment};
@@ -72,7 +72,7 @@ impl Writeback {
     /// Returns the number of bytes to write back in one step.
     pub(crate) fn step_len(&self) -> u64 {
         let debt = u64::from(self.debt.gauges().debt().min(100));
-        (MIN_STEP + (MAX_STEP - MIN_STEP) * debt / 100) / POPULATE_STEP * POPULATE_STEP
+        (MIN_STEP + (MAX_STEP - MIN_STEP) * debt / 100) / MAX_POPULATE_STEP * MAX_POPULATE_STEP
     }
 
     /// Takes up to `steps` steps of write-behind, unless compaction is further behind. Returns whether it took any.
@@ -113,8 +113,8 @@ impl Writeback {
     /// Marks up to `len` dirty bytes of a file as written back, and returns the write, which needs no lock.
     fn prepare(&self, file: &mut Installed, len: u64) -> impl FnOnce() -> Result<(), Fault> + use<'_> {
         let start = file.given();
-        // Pages are populated in these units, and the kernel may only be able to write a unit as a whole.
-        let end = (start + len).min(file.length()) / POPULATE_STEP * POPULATE_STEP;
+        // Pages are populated in units up to this long, and the kernel may only be able to write a unit as a whole.
+        let end = (start + len).min(file.length()) / MAX_POPULATE_STEP * MAX_POPULATE_STEP;
         // A flush command may have emptied the segment before it was locked.
         let file = (end > start).then(|| file.begin_writeback(end)).flatten();
         move || file.map_or(Ok(()), |(file, path)| self.disk_cache.write_back(file.as_ref(), &path, start, end - start))

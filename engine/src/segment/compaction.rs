@@ -13,6 +13,7 @@ use super::installed::Installed;
 use super::record::Record;
 use super::refresh::swap_tail;
 use super::{Generation, Segment};
+use crate::env::map::Growth;
 use crate::env::map::{Needed, ask_for};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
@@ -87,13 +88,14 @@ pub(crate) fn compact(
         (guard.installed().place.clone(), guard.installed().generation, guard.installed().length());
     let Some(file) = guard.installed().share() else { return Ok(None) };
     let (tombstone_horizon, live_bytes) = (guard.installed().tombstone_horizon, guard.installed().totals.live_bytes);
+    let growth = guard.installed().file.growth();
     drop(guard);
 
     // Copy the live records in file order.
     let _read_around = file.read_around();
     let mut new = Installed::empty(&place, segment.id(), new_generation);
     new.tombstone_horizon = tombstone_horizon;
-    new.allocate(live_bytes)?;
+    new.prepare_copy(live_bytes, growth)?;
     let mut offset = PAGE_LEN as u64;
     let mut chunk: Vec<Record<'_>> = Vec::with_capacity(LOOKUPS_PER_LOCK);
     let mut live = Vec::with_capacity(LOOKUPS_PER_LOCK);
@@ -171,12 +173,12 @@ pub(crate) fn compact(
 impl Installed {
     /// Creates the file and allocates `len` bytes for records at once. A file that grows in steps alongside other files
     /// becomes fragmented, and deleting it then costs one disk request per extent.
-    fn allocate(&mut self, len: u64) -> Result<(), Fault> {
+    fn prepare_copy(&mut self, len: u64, growth: Growth) -> Result<(), Fault> {
         if len > 0 {
             self.reserve(0)?;
         }
         let RecordFile::Appended(file) = &mut self.file else { return Ok(()) };
-        file.appender.allocate(len).map_err(Fault::io("extending", &file.path))
+        file.appender.prepare_copy(len, growth).map_err(Fault::io("extending", &file.path))
     }
 
     /// Verifies and appends a record from another generation.

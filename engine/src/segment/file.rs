@@ -6,7 +6,7 @@
 use super::record::Record;
 use crate::command::Stored;
 use crate::env::BLOCK;
-use crate::env::map::{Appender, ReadAround, Reader};
+use crate::env::map::{Appender, Growth, ReadAround, Reader};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
 use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN};
@@ -196,6 +196,14 @@ impl RecordFile {
     pub(super) fn show(&self) {
         if let RecordFile::Appended(file) = self {
             file.appender.show();
+        }
+    }
+
+    /// Returns how fast this index makes the file grow.
+    pub(super) fn growth(&self) -> Growth {
+        match self {
+            RecordFile::Appended(file) => file.appender.growth(),
+            _ => Growth::default(),
         }
     }
 

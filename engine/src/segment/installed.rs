@@ -427,6 +427,13 @@ impl Installed {
         Some((Arc::clone(appender.file()), Arc::clone(path)))
     }
 
+    /// Records that a checkpoint syncs this segment, which sets the step in which its file is populated.
+    pub(crate) fn note_checkpoint(&mut self) {
+        if let RecordFile::Appended(file) = &mut self.file {
+            file.appender.note_checkpoint();
+        }
+    }
+
     /// Returns a handle for reading everything written so far without the lock.
     pub(crate) fn share(&self) -> Option<SegmentFile> {
         self.file.share()

@@ -117,7 +117,7 @@ fn readers_and_laid_pages_survive_remapping() {
     assert!(borrowed == backup_backed && reader.get(0, backup_backed.len()).unwrap() == backup_backed);
     assert!(reader.get(last, page.len()).unwrap() == page);
     drop(reader);
-    appender.allocate(1 << 20).unwrap();
+    appender.prepare_copy(1 << 20, appender.growth()).unwrap();
     assert_eq!(appender.shared.backings.lock().len(), 1);
     appender.close();
     assert!(

@@ -103,6 +103,16 @@ impl DiskFile for SimFile {
         })
     }
 
+    fn populate(&self, range: Range<u64>) -> io::Result<()> {
+        // Like the writes through the mapping that follow it, this does not fail after a crash.
+        let _ = self.with(|world| {
+            world.file(self.id)?.populated.push(range);
+            world.cache.populate_calls += 1;
+            Ok(())
+        });
+        Ok(())
+    }
+
     fn free_bytes(&self) -> io::Result<u64> {
         self.with(|world| Ok(world.free()))
     }

@@ -2,7 +2,7 @@
 
 use crate::engine::tests::{get, put, writeback};
 use crate::engine::{Engine, EngineOptions};
-use crate::env::map::POPULATE_STEP;
+use crate::env::map::MAX_POPULATE_STEP;
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::error::Fault;
 use crate::position::{Instance, LogPosition};
@@ -11,7 +11,7 @@ use std::path::Path;
 
 const KEYS: u64 = 300;
 /// The dirty bytes that the single segment may keep.
-const TARGET: u64 = 2 * POPULATE_STEP;
+const TARGET: u64 = 2 * MAX_POPULATE_STEP;
 
 /// An engine with one segment that is above its target.
 struct Filled {

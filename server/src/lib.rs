@@ -41,5 +41,6 @@ pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
 pub use proxy::redelivery;
 pub use server::limits::{check_offline_memory, reserve_descriptors};
-pub use server::{Reloader, RunningServer, StartError, Stopper, start, start_reporting};
+pub use server::{LiveSettings, Reloader, RunningServer, StartError, Stopper, start, start_reporting};
 pub use skink_replication::transport::cryptography;
+pub use util::hot_reload::FileContents;

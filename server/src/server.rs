@@ -17,7 +17,7 @@ use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::ServerConfig;
 use crate::config::timeouts::DRAIN_TIMEOUT;
-use crate::context::ServerContext;
+use crate::context::{ServerContext, reconfigure};
 use crate::history::{Event, History, Kind, Monitor};
 use crate::net::admission::Admission;
 use crate::net::bootstrap_listener::BootstrapListener;
@@ -28,10 +28,12 @@ use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
+use crate::util::hot_reload::FileContents;
 use crate::util::log_limiter::LogLimiter;
 use io_thread::ShutdownSignals;
 use limits::{check_server_memory, connection_capacity};
 use listener::Listener;
+use serde::{Deserialize, Serialize};
 use skink_engine::directory::Directory;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -125,6 +127,16 @@ impl Stopper {
     }
 }
 
+/// The settings that can change while a server runs, as they are in effect. They include passwords and private keys.
+#[derive(Default, Serialize, Deserialize)]
+pub struct LiveSettings {
+    users: Option<FileContents>,
+    tls: Option<FileContents>,
+    peer_tls: Option<FileContents>,
+    /// The names and values of what `CONFIG SET` can change.
+    values: Vec<(String, String)>,
+}
+
 /// Makes a server read its users and certificate again.
 #[derive(Clone)]
 pub struct Reloader {
@@ -142,6 +154,17 @@ impl Reloader {
         tls.iter().for_each(Tls::reload);
         peer_tls.iter().for_each(|tls| tls.reload());
     }
+
+    /// Returns the settings that are in effect, or were when the server stopped.
+    pub fn live_settings(&self) -> LiveSettings {
+        let ServerContext { access, tls, peer_tls, .. } = self.context.as_ref();
+        LiveSettings {
+            users: access.contents(),
+            tls: tls.as_ref().map(Tls::contents),
+            peer_tls: peer_tls.as_deref().map(PeerTlsFiles::contents),
+            values: reconfigure::settings(&self.context).map(|(name, value)| (name.into(), value)).collect(),
+        }
+    }
 }
 
 /// Starts a server. When it returns, clients can connect.
@@ -149,20 +172,27 @@ impl Reloader {
 /// # Errors
 /// The address or the data directory cannot be used.
 pub fn start(config: ServerConfig) -> Result<RunningServer, StartError> {
-    start_reporting(config, || {})
+    start_reporting(config, LiveSettings::default(), || {})
 }
 
 /// Like [`start`], but calls `on_waiting` before a replica that has no cluster yet, or must rebuild itself, waits
 /// without a time limit for the other members. The client port is then open, and answers with errors.
 ///
+/// A server that restarts itself passes its `previous` settings. They stay in effect where a file has become invalid.
+///
 /// # Errors
 /// The address or the data directory cannot be used.
-pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<RunningServer, StartError> {
+pub fn start_reporting(
+    config: ServerConfig,
+    previous: LiveSettings,
+    on_waiting: fn(),
+) -> Result<RunningServer, StartError> {
     let started = Instant::now();
-    let access = AccessControl::open(&config)?;
-    let tls = config.certificate.clone().map(|files| Tls::open(files, config.client_ca.clone()));
+    let access = AccessControl::open(&config, previous.users)?;
+    let tls = config.certificate.clone().map(|files| Tls::open(files, config.client_ca.clone(), previous.tls));
     let tls = tls.transpose().map_err(Box::new)?;
-    let peer_tls = config.peer_certificate.clone().map(PeerTlsFiles::open).transpose().map_err(Box::new)?.map(Arc::new);
+    let peer_tls = config.peer_certificate.clone().map(|files| PeerTlsFiles::open(files, previous.peer_tls));
+    let peer_tls = peer_tls.transpose().map_err(Box::new)?.map(Arc::new);
     let listen = |flag, address: SocketAddr| {
         if !address.ip().is_loopback() && !access.requires_login() {
             return Err(StartError::NotLoopback(address));
@@ -261,6 +291,7 @@ pub fn start_reporting(config: ServerConfig, on_waiting: fn()) -> Result<Running
         peer_tls,
         saving: Arc::default(),
     });
+    reconfigure::restore(&context, &previous.values);
     crate::script::interpreter::attach(&context);
     http.iter().for_each(|http| http.attach(&context));
     let mut threads = Vec::new();

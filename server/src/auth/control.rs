@@ -8,7 +8,7 @@ use super::user::{DEFAULT_USER, PasswordHash, Passwords, User, Users};
 use crate::config::ServerConfig;
 use crate::net::origin::Origin;
 use crate::redis::Credentials;
-use crate::util::hot_reload::HotReloaded;
+use crate::util::hot_reload::{FileContents, HotReloaded};
 use crate::util::log_limiter::LogLimiter;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -37,13 +37,13 @@ pub(crate) struct AccessControl {
 }
 
 impl AccessControl {
-    /// Loads the users.
+    /// Loads the users, from the `previous` contents of the file if its present ones are invalid.
     ///
     /// # Errors
     /// The file is unreadable or invalid, or lets other machines log in without a password.
-    pub(crate) fn open(config: &ServerConfig) -> Result<AccessControl, UserFileError> {
+    pub(crate) fn open(config: &ServerConfig, previous: Option<FileContents>) -> Result<AccessControl, UserFileError> {
         let exposure = if config.listen.ip().is_loopback() { Exposure::Loopback } else { Exposure::Network };
-        let file = config.users.as_ref().map(|file| file::open(file, exposure)).transpose()?;
+        let file = config.users.as_ref().map(|file| file::open(file, exposure, previous)).transpose()?;
         let users = file.as_ref().map_or_else(|| Arc::new(Users::only_default(Passwords::Any)), HotReloaded::get);
         Ok(AccessControl {
             file,
@@ -57,6 +57,11 @@ impl AccessControl {
     /// Returns the users in force.
     pub(crate) fn users(&self) -> Arc<Users> {
         Arc::clone(&self.users.borrow())
+    }
+
+    /// Returns what the users in force were loaded from, if there is a file.
+    pub(crate) fn contents(&self) -> Option<FileContents> {
+        self.file.as_ref().map(HotReloaded::contents)
     }
 
     /// Returns whether new connections must authenticate.

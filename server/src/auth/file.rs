@@ -4,17 +4,16 @@
 use super::acl_file::{self, Exposure, MAX_WORD_LEN, SyntaxError};
 use super::user::{PasswordHash, Passwords, Users};
 use crate::config::UserFile;
-use crate::util::hot_reload::HotReloaded;
+use crate::util::hot_reload::{FileContents, HotReloaded, Loader};
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// Shortest password in a password file, in bytes. Throttling slows a guesser down but never blocks it.
 const MIN_PASSWORD_LEN: usize = 16;
 /// Maximum file size in bytes.
-const MAX_FILE_LEN: usize = 1 << 20;
+const MAX_FILE_LEN: u64 = 1 << 20;
 
 /// An error in loading the ACL file or the password file.
 #[derive(Debug, Error)]
@@ -63,29 +62,27 @@ pub enum UserFileError {
 }
 
 /// Loads the file, and keeps watching it.
-pub(super) fn open(file: &UserFile, exposure: Exposure) -> Result<HotReloaded<Users, UserFileError>, UserFileError> {
-    let read: fn(&[PathBuf]) -> _ = match (file, exposure) {
-        (UserFile::Passwords(_), _) => |paths| read_passwords(&paths[0]),
-        (UserFile::Acl(_), Exposure::Loopback) => |paths| read_acl(&paths[0], Exposure::Loopback),
-        (UserFile::Acl(_), Exposure::Network) => |paths| read_acl(&paths[0], Exposure::Network),
+pub(super) fn open(
+    file: &UserFile,
+    exposure: Exposure,
+    previous: Option<FileContents>,
+) -> Result<HotReloaded<Users, UserFileError>, UserFileError> {
+    let read: Loader<_, _> = match (file, exposure) {
+        (UserFile::Passwords(_), _) => |paths, files| read_passwords(files, &paths[0]),
+        (UserFile::Acl(_), Exposure::Loopback) => |paths, files| read_acl(files, &paths[0], Exposure::Loopback),
+        (UserFile::Acl(_), Exposure::Network) => |paths, files| read_acl(files, &paths[0], Exposure::Network),
     };
-    HotReloaded::open(vec![file.path().into()], read)
+    HotReloaded::open(vec![file.path().into()], read, previous)
 }
 
-fn read(path: &Path, kind: &'static str) -> Result<Vec<u8>, UserFileError> {
-    let mut text = Vec::new();
-    let source = match File::open(path).and_then(|file| file.take(MAX_FILE_LEN as u64 + 1).read_to_end(&mut text)) {
-        Ok(0..=MAX_FILE_LEN) => return Ok(text),
-        Ok(_) => io::Error::other(format!("it is larger than {} MiB", MAX_FILE_LEN >> 20)),
-        Err(error) => error,
-    };
-    Err(UserFileError::Unreadable { kind, path: path.into(), source })
+fn read<'f>(files: &'f mut FileContents, path: &Path, kind: &'static str) -> Result<&'f [u8], UserFileError> {
+    files.read(path, MAX_FILE_LEN).map_err(|source| UserFileError::Unreadable { kind, path: path.into(), source })
 }
 
-fn read_acl(path: &Path, exposure: Exposure) -> Result<Users, UserFileError> {
+fn read_acl(files: &mut FileContents, path: &Path, exposure: Exposure) -> Result<Users, UserFileError> {
     let invalid =
         |SyntaxError { line, column, problem }| UserFileError::Invalid { path: path.into(), line, column, problem };
-    let file = acl_file::parse(&read(path, "ACL")?, exposure).map_err(invalid)?;
+    let file = acl_file::parse(read(files, path, "ACL")?, exposure).map_err(invalid)?;
     // An editor that writes in place leaves the file empty for a moment, which must not disconnect everyone.
     if file.users.is_empty() {
         let problem = "the file defines no user; expected a line of the form: user NAME RULE...".into();
@@ -100,9 +97,10 @@ fn read_acl(path: &Path, exposure: Exposure) -> Result<Users, UserFileError> {
     Ok(Users::new(file.users))
 }
 
-fn read_passwords(path: &Path) -> Result<Users, UserFileError> {
+fn read_passwords(files: &mut FileContents, path: &Path) -> Result<Users, UserFileError> {
     let mut hashes = BTreeSet::new();
-    for (password, line) in read(path, "password")?.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..) {
+    for (password, line) in read(files, path, "password")?.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..)
+    {
         match password.len() {
             0 => {}
             MIN_PASSWORD_LEN..=MAX_WORD_LEN => drop(hashes.insert(PasswordHash::of(password))),

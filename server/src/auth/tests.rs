@@ -136,10 +136,10 @@ proptest! {
 }
 
 fn open(file: UserFile) -> Result<AccessControl, UserFileError> {
-    AccessControl::open(&ServerConfig {
-        users: Some(file),
-        ..ServerConfig::new("data".into(), ([127, 0, 0, 1], 0).into())
-    })
+    AccessControl::open(
+        &ServerConfig { users: Some(file), ..ServerConfig::new("data".into(), ([127, 0, 0, 1], 0).into()) },
+        None,
+    )
 }
 
 fn accepts(access: &AccessControl, user: Option<&'static str>, password: &'static str) -> bool {

@@ -1,5 +1,5 @@
-//! `CONFIG SET`: the settings that can change while the server runs. A change is local and lasts until a restart,
-//! except for the keyspace notifications, which are replicated.
+//! `CONFIG SET`: the settings that can change while the server runs. A change is local and lasts until the process
+//! exits, except for the keyspace notifications, which are replicated.
 
 use crate::activity::slow_log;
 use crate::context::ServerContext;
@@ -103,6 +103,18 @@ fn log_level(value: &str) -> Result<LevelFilter, String> {
 /// Returns the names and values of the settings that can change.
 pub(crate) fn settings(server: &ServerContext) -> impl Iterator<Item = (&'static str, String)> {
     SETTINGS.iter().filter_map(|setting| Some((setting.name, (setting.get)(server)?)))
+}
+
+/// Gives the local settings the values that [`settings`] returned before the server restarted itself.
+pub(crate) fn restore(server: &ServerContext, values: &[(String, String)]) {
+    for setting in &SETTINGS {
+        if let Some((_, value)) = values.iter().find(|(name, _)| name == setting.name)
+            && (setting.get)(server).as_ref() != Some(value)
+            && let Ok(Change::Local(change)) = (setting.prepare)(server, value)
+        {
+            change(server);
+        }
+    }
 }
 
 /// Formats the pairs that are valid settings, each after a space. Others could hold anything, such as a password.

@@ -1,7 +1,7 @@
 //! The files of the certificate with which a replica authenticates to its peers, reloaded when they change.
 
 use super::tls::{Certificate, CertificateError, NotAfter, earliest_expiry, read_authorities, read_identity};
-use crate::util::hot_reload::HotReloaded;
+use crate::util::hot_reload::{FileContents, HotReloaded};
 use skink_replication::transport::{PeerTls, TlsSource};
 use std::path::PathBuf;
 
@@ -26,12 +26,20 @@ struct Loaded {
 pub(crate) struct PeerTlsFiles(HotReloaded<Loaded, CertificateError>);
 
 impl PeerTlsFiles {
-    /// Reads the files.
+    /// Reads the files. If they are invalid, their `previous` contents are used.
     ///
     /// # Errors
     /// A file is unreadable or invalid, or the other replicas would refuse the certificate.
-    pub(crate) fn open(files: PeerCertificate) -> Result<PeerTlsFiles, CertificateError> {
-        HotReloaded::open(vec![files.own.chain, files.own.key, files.ca], read).map(PeerTlsFiles)
+    pub(crate) fn open(
+        files: PeerCertificate,
+        previous: Option<FileContents>,
+    ) -> Result<PeerTlsFiles, CertificateError> {
+        HotReloaded::open(vec![files.own.chain, files.own.key, files.ca], read, previous).map(PeerTlsFiles)
+    }
+
+    /// Returns what the current configuration was loaded from.
+    pub(crate) fn contents(&self) -> FileContents {
+        self.0.contents()
     }
 
     /// The earliest expiry in the certificate chain, if it could be parsed.
@@ -51,11 +59,11 @@ impl TlsSource for PeerTlsFiles {
     }
 }
 
-fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
+fn read(paths: &[PathBuf], files: &mut FileContents) -> Result<Loaded, CertificateError> {
     let [chain, key, ca] = paths else { unreachable!("there are three files") };
-    let (certificates, private) = read_identity(chain, key, ["--peer-cert", "--peer-key"])?;
+    let (certificates, private) = read_identity(files, chain, key, ["--peer-cert", "--peer-key"])?;
     let not_after = earliest_expiry(&certificates);
-    match PeerTls::new(certificates, private, read_authorities(ca, "--peer-ca")?) {
+    match PeerTls::new(certificates, private, read_authorities(files, ca, "--peer-ca")?) {
         Ok(tls) => Ok(Loaded { tls, not_after }),
         Err(source) => Err(CertificateError::NotOfReplica { chain: chain.clone(), ca: ca.clone(), source }),
     }

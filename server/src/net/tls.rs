@@ -1,6 +1,6 @@
 //! TLS for client connections. The certificate can be renewed without a restart.
 
-use crate::util::hot_reload::HotReloaded;
+use crate::util::hot_reload::{FileContents, HotReloaded};
 use skink_replication::transport::{PeerTlsError, cryptography};
 use skink_replication::types::address::Endpoint;
 use std::net::IpAddr;
@@ -14,6 +14,9 @@ use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
+
+/// Maximum size of a PEM file in bytes.
+const MAX_FILE_LEN: u64 = 16 << 20;
 
 /// The end of a certificate's validity.
 pub(crate) type NotAfter = x509_cert::der::DateTime;
@@ -87,14 +90,24 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// Reads the certificate. With `client_ca`, clients need a certificate that a CA in that file has signed.
+    /// Reads the certificate. With `client_ca`, clients need a certificate that a CA in that file has signed. If
+    /// the files are invalid, their `previous` contents are used.
     ///
     /// # Errors
     /// A certificate or the key is unreadable or invalid.
-    pub(crate) fn open(files: Certificate, client_ca: Option<PathBuf>) -> Result<Tls, CertificateError> {
+    pub(crate) fn open(
+        files: Certificate,
+        client_ca: Option<PathBuf>,
+        previous: Option<FileContents>,
+    ) -> Result<Tls, CertificateError> {
         let verifies_clients = client_ca.is_some();
         let paths = [files.chain, files.key].into_iter().chain(client_ca).collect();
-        Ok(Tls { loaded: HotReloaded::open(paths, read)?, verifies_clients })
+        Ok(Tls { loaded: HotReloaded::open(paths, read, previous)?, verifies_clients })
+    }
+
+    /// Returns what the current configuration was loaded from.
+    pub(crate) fn contents(&self) -> FileContents {
+        self.loaded.contents()
     }
 
     /// Returns the configuration to use for a new connection.
@@ -140,9 +153,13 @@ fn not_after(certificate: &CertificateDer<'_>) -> Option<NotAfter> {
     Some(parsed.ok()?.tbs_certificate().validity().not_after.to_date_time())
 }
 
+fn read_pem<'f>(files: &'f mut FileContents, path: &Path) -> Result<&'f [u8], pem::Error> {
+    files.read(path, MAX_FILE_LEN).map_err(pem::Error::Io)
+}
+
 /// Reads all certificates in a file, of which there must be at least one.
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
-    let found: Vec<_> = CertificateDer::pem_file_iter(path)?.collect::<Result<_, _>>()?;
+fn read_certificates(files: &mut FileContents, path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    let found: Vec<_> = CertificateDer::pem_slice_iter(read_pem(files, path)?).collect::<Result<_, _>>()?;
     if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) }
 }
 
@@ -152,31 +169,37 @@ fn unreadable(what: &'static str, flag: &'static str, path: &Path) -> impl FnOnc
 
 /// Reads a certificate chain and its private key from the files that the two flags name.
 pub(super) fn read_identity(
+    files: &mut FileContents,
     chain: &Path,
     key: &Path,
     [chain_flag, key_flag]: [&'static str; 2],
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), CertificateError> {
-    let certificates = read_certificates(chain).map_err(unreadable("certificate", chain_flag, chain))?;
-    Ok((certificates, PrivateKeyDer::from_pem_file(key).map_err(unreadable("private key", key_flag, key))?))
+    let certificates = read_certificates(files, chain).map_err(unreadable("certificate", chain_flag, chain))?;
+    let private = read_pem(files, key).and_then(PrivateKeyDer::from_pem_slice);
+    Ok((certificates, private.map_err(unreadable("private key", key_flag, key))?))
 }
 
 /// Reads the CA certificates in the file that `flag` names.
-pub(super) fn read_authorities(path: &Path, flag: &'static str) -> Result<RootCertStore, CertificateError> {
+pub(super) fn read_authorities(
+    files: &mut FileContents,
+    path: &Path,
+    flag: &'static str,
+) -> Result<RootCertStore, CertificateError> {
     let mut authorities = RootCertStore::empty();
-    for certificate in read_certificates(path).map_err(unreadable("CA certificate", flag, path))? {
+    for certificate in read_certificates(files, path).map_err(unreadable("CA certificate", flag, path))? {
         authorities.add(certificate).map_err(|source| CertificateError::Authority { path: path.into(), source })?;
     }
     Ok(authorities)
 }
 
-fn read(paths: &[PathBuf]) -> Result<Loaded, CertificateError> {
+fn read(paths: &[PathBuf], files: &mut FileContents) -> Result<Loaded, CertificateError> {
     let [chain, key, client_ca @ ..] = paths else { unreachable!("there are two or three files") };
-    let (certificates, private) = read_identity(chain, key, ["--tls-cert", "--tls-key"])?;
+    let (certificates, private) = read_identity(files, chain, key, ["--tls-cert", "--tls-key"])?;
     let not_after = earliest_expiry(&certificates);
     let clients = match client_ca.first() {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(path) => {
-            let authorities = Arc::new(read_authorities(path, "--tls-client-ca")?);
+            let authorities = Arc::new(read_authorities(files, path, "--tls-client-ca")?);
             let verifier = WebPkiClientVerifier::builder_with_provider(authorities, cryptography()).build();
             verifier.unwrap_or_else(|error| unreachable!("there is a CA and no revocation list: {error}"))
         }
@@ -199,7 +222,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let files = Certificate { chain: folder.path().join("chain"), key: folder.path().join("key") };
         assert!(matches!(
-            Tls::open(files.clone(), None),
+            Tls::open(files.clone(), None, None),
             Err(CertificateError::Unreadable { what: "certificate", .. })
         ));
         let made = rcgen::generate_simple_self_signed(["localhost".to_string()]).unwrap();
@@ -207,13 +230,13 @@ mod tests {
         replace(&files.chain, &made.cert.pem());
         replace(&files.key, &made.cert.pem());
         assert!(matches!(
-            Tls::open(files.clone(), None),
+            Tls::open(files.clone(), None, None),
             Err(CertificateError::Unreadable { what: "private key", .. })
         ));
         replace(&files.key, &other.signing_key.serialize_pem());
-        assert!(matches!(Tls::open(files.clone(), None), Err(CertificateError::Unusable { .. })));
+        assert!(matches!(Tls::open(files.clone(), None, None), Err(CertificateError::Unusable { .. })));
         replace(&files.key, &made.signing_key.serialize_pem());
-        let encryption = Tls::open(files.clone(), None).unwrap();
+        let encryption = Tls::open(files.clone(), None, None).unwrap();
         // The certificate is replaced before its key. The old pair stays in use until both match.
         let before = encryption.get();
         replace(&files.chain, &other.cert.pem());

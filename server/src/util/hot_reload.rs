@@ -1,9 +1,15 @@
 //! Hot reloading of files that may change while the server runs, such as passwords and certificates.
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::error::Error;
+use std::ffi::OsString;
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,17 +19,53 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// File metadata that changes with the file's contents or permissions; `None` if the file is missing.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
+/// The contents that files had when they were first read. They may be secret.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct FileContents(BTreeMap<OsString, Vec<u8>>);
+
+impl FileContents {
+    /// Returns the contents of a file. Only the first call that succeeds reads it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has more than `max_len` bytes ([`io::ErrorKind::FileTooLarge`]).
+    pub fn read(&mut self, path: &Path, max_len: u64) -> io::Result<&[u8]> {
+        let entry = match self.0.entry(path.into()) {
+            Entry::Occupied(entry) => return Ok(entry.into_mut()),
+            Entry::Vacant(entry) => entry,
+        };
+        let mut bytes = Vec::new();
+        if File::open(path)?.take(max_len.saturating_add(1)).read_to_end(&mut bytes)? as u64 > max_len {
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                format!("it is larger than {} MiB", max_len >> 20),
+            ));
+        }
+        Ok(entry.insert(bytes))
+    }
+}
+
+impl fmt::Debug for FileContents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// Loads a value from these paths, which it reads only through the [`FileContents`].
+pub(crate) type Loader<T, E> = fn(&[PathBuf], &mut FileContents) -> Result<T, E>;
+
 /// A value loaded from files and reloaded when they change.
 #[derive(Debug)]
 pub(crate) struct HotReloaded<T, E> {
     paths: Vec<PathBuf>,
-    read: fn(&[PathBuf]) -> Result<T, E>,
+    read: Loader<T, E>,
     current: Mutex<Current<T>>,
 }
 
 #[derive(Debug)]
 struct Current<T> {
     value: Arc<T>,
+    /// What the value was loaded from.
+    contents: FileContents,
     /// The files' stamps at the last load attempt.
     stamps: Vec<Stamp>,
     /// The time and the error of the last attempt, if it failed.
@@ -31,15 +73,35 @@ struct Current<T> {
 }
 
 impl<T, E: Error> HotReloaded<T, E> {
-    /// Reads the files.
+    /// Reads the files. If they are invalid, it uses the `previous` [contents](HotReloaded::contents), if there are
+    /// any, as after a failed reload.
     ///
     /// # Errors
     /// Returns the errors of `read`.
-    pub(crate) fn open(paths: Vec<PathBuf>, read: fn(&[PathBuf]) -> Result<T, E>) -> Result<HotReloaded<T, E>, E> {
+    pub(crate) fn open(
+        paths: Vec<PathBuf>,
+        read: Loader<T, E>,
+        previous: Option<FileContents>,
+    ) -> Result<HotReloaded<T, E>, E> {
         // Take the stamps first, so that a change during the read triggers a reload.
         let stamps = stamps(&paths);
-        let value = Arc::new(read(&paths)?);
-        Ok(HotReloaded { paths, read, current: Mutex::new(Current { value, stamps, failed: None }) })
+        let mut contents = FileContents::default();
+        let (value, failed) = match (read(&paths, &mut contents), previous) {
+            (Err(error), Some(previous)) => {
+                contents = previous;
+                let value = read(&paths, &mut contents)?;
+                log_failure(&error);
+                (value, Some((Instant::now(), error.to_string())))
+            }
+            (result, _) => (result?, None),
+        };
+        let current = Mutex::new(Current { value: Arc::new(value), contents, stamps, failed });
+        Ok(HotReloaded { paths, read, current })
+    }
+
+    /// Returns what the current value was loaded from.
+    pub(crate) fn contents(&self) -> FileContents {
+        self.current.lock().contents.clone()
     }
 
     /// Returns the current value, reloading changed files. If they are invalid, returns the last valid value.
@@ -69,23 +131,28 @@ impl<T, E: Error> HotReloaded<T, E> {
 
     fn read_into(&self, current: &mut Current<T>, logs_failure: bool) -> Result<(), E> {
         current.stamps = stamps(&self.paths);
-        match (self.read)(&self.paths) {
+        let mut contents = FileContents::default();
+        match (self.read)(&self.paths, &mut contents) {
             Ok(value) => {
                 let mut files: Vec<String> = self.paths.iter().map(|path| path.display().to_string()).collect();
                 files.dedup();
                 tracing::info!("reloaded {}", files.join(" and "));
-                (current.value, current.failed) = (Arc::new(value), None);
+                (current.value, current.contents, current.failed) = (Arc::new(value), contents, None);
                 Ok(())
             }
             Err(error) => {
                 if logs_failure {
-                    tracing::warn!("reload failed, the previous contents stay in use: {error}");
+                    log_failure(&error);
                 }
                 current.failed = Some((Instant::now(), error.to_string()));
                 Err(error)
             }
         }
     }
+}
+
+fn log_failure(error: &dyn Error) {
+    tracing::warn!("reload failed, the previous contents stay in use: {error}");
 }
 
 fn stamps(paths: &[PathBuf]) -> Vec<Stamp> {
@@ -98,14 +165,14 @@ fn stamps(paths: &[PathBuf]) -> Vec<Stamp> {
 
 /// Replaces a file by renaming, as a certificate renewal tool does.
 #[cfg(test)]
-pub(crate) fn replace(path: &std::path::Path, text: &str) {
+pub(crate) fn replace(path: &Path, text: &str) {
     let new = path.with_extension("new");
     std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, path)).expect("the folder is there");
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{HotReloaded, replace};
+    use super::{HotReloaded, Loader, replace};
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -115,10 +182,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         let replace = |text: &str| replace(&path, text);
-        let read = |paths: &[std::path::PathBuf]| fs::read_to_string(&paths[0]).unwrap_or_default().parse::<u64>();
-        assert!(HotReloaded::open(vec![path.clone()], read).is_err());
+        let read: Loader<u64, _> =
+            |paths, files| String::from_utf8_lossy(files.read(&paths[0], 9).unwrap_or_default()).parse();
+        assert!(HotReloaded::open(vec![path.clone()], read, None).is_err());
         replace("1");
-        let watched = HotReloaded::open(vec![path.clone()], read).unwrap();
+        let watched = HotReloaded::open(vec![path.clone()], read, None).unwrap();
         let same = watched.get();
         assert!(*same == 1 && std::sync::Arc::ptr_eq(&same, &watched.get()));
         replace("2");
@@ -127,8 +195,12 @@ mod tests {
         assert_eq!(*watched.get(), 2);
         fs::remove_file(&path).unwrap();
         assert_eq!(*watched.get(), 2);
+        let reopen =
+            |from: &HotReloaded<_, _>| HotReloaded::open(vec![path.clone()], read, Some(from.contents())).unwrap();
+        let reopened = reopen(&reopen(&watched));
+        assert!(reopened.error().is_some() && *reopened.get() == 2);
         replace("3");
-        assert_eq!(*watched.get(), 3);
+        assert_eq!([*reopen(&watched).get(), *watched.get(), *reopened.get()], [3; 3]);
     }
 
     #[test]
@@ -137,11 +209,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");
         replace(&path, "1");
-        let read = |paths: &[std::path::PathBuf]| match IS_BROKEN.load(Ordering::Relaxed) {
+        let read: Loader<_, _> = |paths, _| match IS_BROKEN.load(Ordering::Relaxed) {
             true => Err(std::io::Error::other("too many open files")),
             false => fs::read_to_string(&paths[0]),
         };
-        let watched = HotReloaded::open(vec![path.clone()], read).unwrap();
+        let watched = HotReloaded::open(vec![path.clone()], read, None).unwrap();
         IS_BROKEN.store(true, Ordering::Relaxed);
         replace(&path, "2");
         assert_eq!(*watched.get(), "1");

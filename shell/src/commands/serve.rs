@@ -9,6 +9,7 @@
 //! No thread of the server writes to stdout or stderr itself ([`crate::process::logging`]), so every way out of the
 //! process flushes the log first.
 
+mod restart;
 mod signals;
 mod systemd;
 
@@ -17,14 +18,14 @@ use crate::config::environment::Variables;
 use crate::config::settings::{Checked, LogFormat};
 use crate::process::logging::{self, FLUSH_TIMEOUT, LogQueue};
 use crate::terminal::report;
+use restart::Inheritance;
 use signal_hook::iterator::Signals;
 use signals::SignalHandler;
 use skink_engine::error::Fault;
 use skink_server::{ServerConfig, StartError, start_reporting};
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -57,10 +58,23 @@ enum ServeError {
 }
 
 /// Runs a server until it stops, and reports any start-up error or fatal fault.
-pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
+pub fn run(mut arguments: ServeArguments, variables: &Variables) -> ExitCode {
     let signals = signals::catch_hangup().map_err(ServeError::Signals);
     skink_server::reserve_descriptors();
-    let (format, checked) = arguments.settings.load(arguments.config.as_deref());
+    let mut inheritance = match Inheritance::take() {
+        Ok(inheritance) => inheritance,
+        Err(error) => {
+            return report_directly(
+                LogFormat::default(),
+                report::error_text(&ServeError::Again(error)),
+                ExitCode::FAILURE,
+            );
+        }
+    };
+    if let Some(address) = inheritance.peer_listen {
+        arguments.settings.set_peer_listen(address);
+    }
+    let (format, checked) = arguments.settings.load(arguments.config.as_deref(), &mut inheritance.config_file);
     let log = match LogQueue::start(io::stderr(), format) {
         Ok(log) => log,
         Err(error) => {
@@ -74,7 +88,7 @@ pub fn run(arguments: ServeArguments, variables: &Variables) -> ExitCode {
             checked.config.config_file = arguments.config.and_then(|path| std::path::absolute(path).ok());
             variables.summary().iter().for_each(|summary| tracing::info!("{summary}"));
             variables.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-            signals.and_then(|signals| serve(checked, arguments.end_with_stdin, signals, &log))
+            signals.and_then(|signals| serve(checked, inheritance, arguments.end_with_stdin, signals, &log))
         }
         Err(error) => {
             let notes = variables.summary().into_iter().chain(variables.warnings.clone());
@@ -117,6 +131,7 @@ fn report_directly(format: LogFormat, text: String, code: ExitCode) -> ExitCode 
 
 fn serve(
     checked: Checked,
+    inheritance: Inheritance,
     ends_with_stdin: bool,
     signals: Signals,
     log: &Arc<LogQueue>,
@@ -134,7 +149,8 @@ fn serve(
     let handler = SignalHandler::start(signals, Arc::clone(log)).map_err(ServeError::Signals)?;
     let data = config.data.display().to_string();
     let config = ServerConfig { log_lines_dropped: log.dropped(), ..config };
-    let server = start_reporting(config, systemd::waiting_for_peers);
+    let peer_listen = config.replica.cluster.as_ref().map(|cluster| cluster.listen);
+    let server = start_reporting(config, inheritance.live, systemd::waiting_for_peers);
     let server = server.map_err(|source| ServeError::Start { data: data.clone(), source })?;
     handler.on_started(&server);
     systemd::listening(server.address());
@@ -142,13 +158,16 @@ fn serve(
     log.flush(FLUSH_TIMEOUT);
     let (version, address) = (env!("CARGO_PKG_VERSION"), server.address());
     logging::print_line(format!("skink {version} ready on {address} (data {data})"));
+    let reloader = server.reloader();
     match server.wait() {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(Fault::StartAgain(_)) if handler.is_stopping() => Ok(ExitCode::SUCCESS),
         Err(Fault::StartAgain(_)) => {
             log.flush(FLUSH_TIMEOUT);
             signals::defer_hangup().map_err(ServeError::Signals)?;
-            Err(ServeError::Again(restart()))
+            let live = reloader.live_settings();
+            let Err(error) = Inheritance { config_file: inheritance.config_file, peer_listen, live }.restart();
+            Err(ServeError::Again(error))
         }
         Err(fault) => {
             log.push_final(report::error_text(&fault));
@@ -163,15 +182,4 @@ fn end_with_stdin(log: &LogQueue) {
     let _ = io::copy(&mut io::stdin(), &mut io::sink());
     log.flush(FLUSH_TIMEOUT);
     std::process::exit(0);
-}
-
-/// Re-executes the process with the same arguments, as a supervisor's restart would, so that no resources remain for
-/// the new server to wait for. Returns only on failure.
-fn restart() -> io::Error {
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_else(|| "skink".into());
-    // If an upgrade replaced the binary, keep running the old one: the operator decides when to start the new one.
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let program = program.unwrap_or_else(|| "/proc/self/exe".into());
-    Command::new(program).arg0(name).args(arguments).exec()
 }

@@ -27,6 +27,7 @@ use sentinel::SentinelName;
 use serde::Deserialize;
 use skink_engine::command::HIGHEST_MAX_VALUE_LEN;
 use skink_replication::constants::timeouts::MAX_SCRIPT_TIMEOUT;
+use skink_server::FileContents;
 use std::path::{Path, PathBuf};
 use value::{Bounded, ListenAddress, Retention};
 
@@ -241,13 +242,20 @@ impl LogLevel {
 }
 
 impl Settings {
+    /// Sets the address to listen on for peers, so that no host name has to be resolved for it.
+    pub fn set_peer_listen(&mut self, address: std::net::SocketAddr) {
+        if let Ok(address) = address.to_string().parse() {
+            self.cluster.peer_listen = Some(address);
+        }
+    }
+
     /// Fills in missing settings from `file`, if given, and validates the result. Also returns the log format, which is
-    /// needed to report an error.
+    /// needed to report an error. The file is read through `contents`.
     ///
     /// # Errors
     /// Fails if the file is unreadable or invalid, or a setting is invalid or conflicts with another.
-    pub fn load(self, file: Option<&Path>) -> (LogFormat, Result<Checked, SettingsError>) {
-        let settings = match file.map(file::read) {
+    pub fn load(self, file: Option<&Path>, contents: &mut FileContents) -> (LogFormat, Result<Checked, SettingsError>) {
+        let settings = match file.map(|path| file::read(path, contents)) {
             Some(Ok(from_file)) => self.or(from_file),
             Some(Err(error)) => return (self.log_format.or(error.log_format()).unwrap_or_default(), Err(error.into())),
             None => self,

@@ -12,8 +12,8 @@
 
 use super::{LogFormat, NO_SECRET, Recovery, Settings};
 use serde::de::{Deserialize, Deserializer, Error as _};
-use std::fs::File;
-use std::io::{self, Read};
+use skink_server::FileContents;
+use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
@@ -72,21 +72,19 @@ impl FileError {
 ///
 /// # Errors
 /// Fails if the file is unreadable or invalid.
-pub fn read(path: &Path) -> Result<Settings, FileError> {
-    let unreadable = |source| FileError::Unreadable { path: path.to_path_buf(), source };
-    let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(MAX_LEN + 1).read_to_end(&mut bytes)).map_err(unreadable)?;
-    if bytes.len() as u64 > MAX_LEN {
-        return Err(FileError::TooLong { path: path.to_path_buf() });
-    }
+pub fn read(path: &Path, files: &mut FileContents) -> Result<Settings, FileError> {
+    let bytes = files.read(path, MAX_LEN).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => FileError::TooLong { path: path.to_path_buf() },
+        _ => FileError::Unreadable { path: path.to_path_buf(), source },
+    })?;
     let wrong = |offset: Option<usize>, message: &str| FileError::Wrong {
         path: path.to_path_buf(),
-        place: offset.map(|offset| format!(" in line {}", line_of(&bytes, offset))).unwrap_or_default(),
+        place: offset.map(|offset| format!(" in line {}", line_of(bytes, offset))).unwrap_or_default(),
         message: message.to_string(),
         hint: hint(message).map(|hint| format!("; {hint}")).unwrap_or_default(),
-        log_format: String::from_utf8_lossy(&bytes).lines().find_map(log_format_in),
+        log_format: String::from_utf8_lossy(bytes).lines().find_map(log_format_in),
     };
-    let text = std::str::from_utf8(&bytes).map_err(|error| wrong(Some(error.valid_up_to()), "it is not UTF-8"))?;
+    let text = std::str::from_utf8(bytes).map_err(|error| wrong(Some(error.valid_up_to()), "it is not UTF-8"))?;
     toml::from_str(text).map_err(|error| wrong(error.span().map(|span| span.start), error.message()))
 }
 
@@ -226,7 +224,7 @@ request_timeout_ms = 250
     fn read_text(text: impl AsRef<[u8]>) -> Result<Settings, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        read(file.path()).map_err(|error| error.to_string())
+        read(file.path(), &mut Default::default()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -273,6 +271,11 @@ request_timeout_ms = 250
         }
         assert!(read_text(b"data = \"\xff\"").unwrap_err().contains("in line 1: it is not UTF-8"));
         assert!(read_text(vec![b'\n'; (1 << 20) + 1]).unwrap_err().contains("more than"));
-        assert!(read(Path::new("/nowhere/at/all")).unwrap_err().to_string().contains("cannot read"));
+        assert!(
+            read(Path::new("/nowhere/at/all"), &mut Default::default())
+                .unwrap_err()
+                .to_string()
+                .contains("cannot read")
+        );
     }
 }

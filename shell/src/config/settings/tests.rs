@@ -12,7 +12,7 @@ const LOCAL: &str = "1=127.0.0.1:7401,2=127.0.0.1:7402,3=localhost:7403";
 
 impl Settings {
     pub(super) fn checked(self, file: Option<&Path>) -> Result<Checked, SettingsError> {
-        self.load(file).1
+        self.load(file, &mut Default::default()).1
     }
 }
 

@@ -75,7 +75,7 @@ use bytes::Bytes;
 use clock::AgreedClock;
 use corruption::Corruption;
 use expiry_guard::ExpiryGuard;
-use job::{Queue, SHUTTING_DOWN};
+use job::{Answers, Queue, SHUTTING_DOWN};
 use joining::Joined;
 use leadership_transfer::LeadershipTransfer;
 use log_preparation::LogPreparation;
@@ -226,13 +226,17 @@ impl Shared {
         }
     }
 
-    /// Closes the queue and refuses the jobs in it.
+    /// Closes the queue after the last turn, refuses the jobs in it, and reports that no more answers will come.
     fn close(&self) {
         let mut queue = self.queue.lock();
         queue.is_closed = true;
         let waiting = std::mem::take(&mut queue.jobs);
+        let answers = std::mem::replace(&mut queue.answers, Answers::Ended);
         drop(queue);
         waiting.into_iter().for_each(Job::refuse);
+        if let Answers::Possible(callbacks) = answers {
+            callbacks.into_iter().for_each(|callback| callback());
+        }
     }
 
     /// Tells the other threads to exit after the replica thread has finished. After a fault, clients are refused
@@ -576,6 +580,16 @@ impl Replica {
             Err(Job::Batch(_, reply)) => reply(Err(Refusal::ShuttingDown.into())),
             Err(_) => {}
         }
+    }
+
+    /// Calls `callback` once the replica has given its last answer to a batch or a read, or now if it has. After a
+    /// fault, the requests in flight get none: their callbacks are dropped, and their writes may have been executed.
+    /// `callback` must not block.
+    pub fn after_last_answer(&self, callback: impl FnOnce() + Send + 'static) {
+        if let Answers::Possible(callbacks) = &mut self.shared.queue.lock().answers {
+            return callbacks.push(Box::new(callback));
+        }
+        callback();
     }
 
     /// Sets how script calls run. `create` is called once on each script thread, which has `stack_size` bytes of stack.

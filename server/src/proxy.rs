@@ -205,6 +205,8 @@ pub enum Outcome {
     Batch(u64, BatchOutcome),
     /// Reads released from the read batch with this number, and the replies of units that the callback executed.
     Reads(u64, ReadyReads, Result<ReadView, Refusal>, Vec<UnitReplies>),
+    /// The replica has stopped, and will not answer the requests that are still in flight.
+    Stopped,
 }
 
 #[derive(Default)]
@@ -251,6 +253,8 @@ impl Proxy {
         counters: Arc<ThreadCounters>,
     ) -> (Rc<Proxy>, mpsc::UnboundedReceiver<Outcome>) {
         let (outcomes, receiver) = mpsc::unbounded_channel();
+        let last = outcomes.clone();
+        replica.after_last_answer(move || drop(last.send(Outcome::Stopped)));
         let max_batch_len = replica.max_batch_len();
         let quota = if replica.is_clustered() { Quota::clustered(proxies) } else { Quota::STANDALONE };
         let (state, has_pending) = (RefCell::default(), Notify::new());
@@ -424,6 +428,9 @@ impl Proxy {
         match outcome {
             Outcome::Batch(number, outcome) => self.complete(number, outcome),
             Outcome::Reads(number, ready, result, replies) => self.release_reads(number, ready, &result, replies),
+            Outcome::Stopped => {
+                self.fail_all(&WriteError::Uncertain("the replica has stopped".into()), &Refusal::ShuttingDown);
+            }
         }
     }
 

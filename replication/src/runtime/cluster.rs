@@ -167,20 +167,19 @@ impl Runner {
             drop(self.transport);
         }
         self.shared.end(&result, &self.background);
+        let (configuration, wants_restart) = (self.node.configuration().clone(), self.node.wants_restart());
+        // A node that has failed is dropped now, with the callbacks of its requests, so that their clients need not
+        // wait for background work.
+        let node = result.map(|()| self.node);
         let background = background_thread
             .join()
             .unwrap_or_else(|_| Err(Fault::Bug("the background thread panicked on a broken invariant".into())));
         let log_preparation = self.log_preparation.take().map_or(Ok(()), LogPreparation::join);
-        result
-            .and(background.map_err(|fault| self.node.on_fatal(fault)))
+        node.and_then(|mut node| background.map_err(|fault| node.on_fatal(fault)))
             .and(log_preparation)
             .and(self.watermark.join())
-            .map_err(|fault| rebuild::after_fault(&self.shared.engine, self.node.configuration(), fault))?;
-        if self.node.wants_restart() {
-            Err(Fault::StartAgain("a damaged segment needs a repair".into()))
-        } else {
-            Ok(())
-        }
+            .map_err(|fault| rebuild::after_fault(&self.shared.engine, &configuration, fault))?;
+        if wants_restart { Err(Fault::StartAgain("a damaged segment needs a repair".into())) } else { Ok(()) }
     }
 
     fn serve(&mut self) -> Result<(), Fault> {

@@ -18,6 +18,20 @@ pub(super) const SHUTTING_DOWN: &str = "the server is shutting down";
 pub(crate) struct Queue {
     pub(crate) jobs: Vec<Job>,
     pub(crate) is_closed: bool,
+    pub(super) answers: Answers,
+}
+
+/// Whether the replica may still answer the requests that it has taken from the queue.
+pub(super) enum Answers {
+    /// It may. The callbacks wait for that to end.
+    Possible(Vec<Box<dyn FnOnce() + Send>>),
+    Ended,
+}
+
+impl Default for Answers {
+    fn default() -> Answers {
+        Answers::Possible(Vec::new())
+    }
 }
 
 pub(crate) enum Job {

@@ -779,7 +779,7 @@ impl Node {
     /// Fails on a full disk or an IO error.
     pub fn finish_rebuild(&mut self) -> Result<(), Fault> {
         let cx = &self.core.cx;
-        if self.repairs().unfinished().any(|repair| repair.kind == RepairKind::Replica) {
+        if self.repairs().has_unfinished(RepairKind::Replica) {
             self.health.corruption.update_log(cx, |log| log.finish(RepairKind::Replica, cx.clock().now_ms()))?;
             tracing::info!("rebuild complete: this replica has the cluster's state again, and votes");
         }

@@ -13,7 +13,7 @@ use std::fmt;
 use std::time::Duration;
 
 pub(crate) const CATALOG_KEY: &str = "repairs";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// The number of repairs that are remembered.
 const MAX_REMEMBERED: usize = 32;
 /// A disk is unreliable once it has had more than this many separate incidents within [`INCIDENT_PERIOD`].
@@ -28,19 +28,22 @@ pub enum RepairKind {
     Index,
     /// A segment, from a peer or from the WAL.
     Segment,
+    /// The payloads of batches in a WAL file, by the peers' copies, until a checkpoint covers them.
+    Wal,
     /// The whole data directory, from the peers. The replica becomes a new incarnation (O4).
     Replica,
 }
 
 impl RepairKind {
     /// Every kind.
-    pub const ALL: [RepairKind; 3] = [RepairKind::Index, RepairKind::Segment, RepairKind::Replica];
+    pub const ALL: [RepairKind; 4] = [RepairKind::Index, RepairKind::Segment, RepairKind::Wal, RepairKind::Replica];
 
     /// The name used in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             RepairKind::Index => "index",
             RepairKind::Segment => "segment",
+            RepairKind::Wal => "wal",
             RepairKind::Replica => "replica",
         }
     }
@@ -75,14 +78,14 @@ pub struct RepairLog {
     /// Oldest first.
     repairs: VecDeque<Repair>,
     /// The number of repairs ever begun, by [`RepairKind`].
-    counts: [u64; 3],
+    counts: [u64; RepairKind::ALL.len()],
     /// The times of the latest incidents, in milliseconds since the Unix epoch, oldest first. One incident can damage
     /// many files, which are then found one after another. Corruption is a new incident only if it is known to be newer
     /// than the previous repair.
     incidents: VecDeque<u64>,
     /// The segments that an unfinished repair concerns.
     suspects: BTreeSet<u16>,
-    /// The indexes and segments that have been repaired since all data was last verified, without their generation.
+    /// The files that have been repaired since all data was last verified, without their generation.
     since_verified: BTreeSet<String>,
 }
 
@@ -123,12 +126,21 @@ impl RepairLog {
         self.unfinished().any(|repair| repair.kind == kind && repair.file == file_of(fault))
     }
 
-    /// Records the start of a repair of the file that `fault` names, unless it is being repaired already.
+    /// Returns whether a repair of this kind is unfinished.
+    pub fn has_unfinished(&self, kind: RepairKind) -> bool {
+        self.unfinished().any(|repair| repair.kind == kind)
+    }
+
+    /// Records the start of a repair of the file that `fault` names, unless it is being repaired already. A WAL file
+    /// counts once, because it keeps its damage until it is trimmed.
     pub fn begin(&mut self, kind: RepairKind, fault: &Fault, now_ms: u64) {
-        if self.is_repairing(kind, fault) {
+        let file = file_of(fault);
+        // A rebuilt replica uses the names again.
+        let mut since_rebuild = self.repairs.iter().rev().take_while(|repair| repair.kind != RepairKind::Replica);
+        let is_known = kind == RepairKind::Wal && since_rebuild.any(|repair| repair.file == file);
+        if is_known || self.is_repairing(kind, fault) {
             return;
         }
-        let file = file_of(fault);
         let reason = match fault {
             Fault::Corrupt { offset, what, .. } => format!("at offset {offset}: {what}"),
             fault => format!("as found when {}", fault.without_advice()),
@@ -151,7 +163,7 @@ impl RepairLog {
         for repair in self.repairs.iter_mut().filter(|repair| repair.kind == kind || kind == RepairKind::Replica) {
             repair.finished_ms.get_or_insert(now_ms);
         }
-        if kind != RepairKind::Index {
+        if matches!(kind, RepairKind::Segment | RepairKind::Replica) {
             self.suspects.clear();
         }
     }
@@ -225,6 +237,21 @@ mod tests {
         let log = RepairLog::load(&catalog);
         assert_eq!(log.unfinished().map(|repair| &repair.file[..]).collect::<Vec<_>>(), ["0007.3.seg"]);
         assert_eq!((log.count(RepairKind::Segment), log.suspects().collect()), (1, vec![SegmentId(7)]));
+    }
+
+    #[test]
+    fn each_wal_file_counts_once_towards_the_limit() {
+        let mut log = RepairLog::default();
+        log.suspect(SegmentId(7));
+        for file in 0..=MAX_INCIDENTS {
+            log.check_disk(3).unwrap();
+            for offset in 0..10 {
+                log.begin(RepairKind::Wal, &Fault::corrupt(Path::new(&format!("/{file}.log")), offset, "bad"), 1);
+                log.finish(RepairKind::Wal, 2);
+                log.note_verified();
+            }
+        }
+        assert!(log.check_disk(3).is_err() && log.suspects().eq([SegmentId(7)]));
     }
 
     #[test]

@@ -178,6 +178,16 @@ impl Checkpoints {
         retention.at(instance).ok_or_else(|| not_retained(instance))?;
         retention.retire_after(instance)
     }
+
+    /// Retires the checkpoint at `instance` and those before it, but never the newest one. The WAL stays as it is.
+    ///
+    /// # Errors
+    /// Fails on a full disk or an IO error.
+    pub fn retire_up_to(&self, instance: Instance) -> Result<(), Fault> {
+        let mut retention = self.retention.lock();
+        let later = retention.retained().iter().filter(|checkpoint| checkpoint.instance > instance).count();
+        retention.retire_all_but(later.max(1))
+    }
 }
 
 fn not_retained(instance: Instance) -> Fault {

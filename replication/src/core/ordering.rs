@@ -293,9 +293,10 @@ impl Ordering {
 
     /// Handles a corrupt payload in the WAL by treating it as never received; the peers still have it. `needed` is its
     /// instance, if it has yet to be executed.
-    pub(crate) fn payload_corrupt(&mut self, id: BatchId, needed: Option<Instance>, fault: &Fault) {
+    pub(crate) fn payload_corrupt(&mut self, id: BatchId, needed: Option<Instance>, fault: Fault) {
         tracing::error!(%fault, "corrupt batch in the WAL; relying on the other replicas' copies");
         self.payloads.note_corrupt(id, needed.is_some());
+        self.payloads.report_corrupt(fault, needed.unwrap_or(self.paxos.decided()));
         self.paxos.handle(Event::PayloadLost { id, needed });
     }
 
@@ -311,7 +312,7 @@ impl Ordering {
         let payload = payload.filter(|_| !self.payloads.is_corrupt(&header.id));
         match self.commands_at(cx.engine.log_files(), header, payload, reader) {
             Err(fault @ Fault::Corrupt { .. }) if !self.paxos.is_standalone() => {
-                self.payload_corrupt(header.id, Some(instance), &fault);
+                self.payload_corrupt(header.id, Some(instance), fault);
                 Ok(None)
             }
             result => result,

@@ -9,8 +9,10 @@ use crate::paxos::ReplicaId;
 use crate::types::header::BatchId;
 use bytes::Bytes;
 use rustc_hash::{FxHashMap, FxHashSet};
-use skink_engine::position::LogPosition;
-use std::collections::VecDeque;
+use skink_engine::error::Fault;
+use skink_engine::position::{Instance, LogPosition};
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 
 /// Maximum number of awaited payloads.
 const MAX_WANTED: usize = 4096;
@@ -42,6 +44,8 @@ pub(crate) struct Payloads {
     busy_until: u64,
     /// Payloads whose copy in the WAL is corrupt.
     damaged: FxHashSet<BatchId>,
+    /// The corruption that the repair log does not have yet, by file, with the instance of a checkpoint that covers it.
+    unreported: BTreeMap<PathBuf, (Fault, Instance)>,
     /// WAL positions of payloads from earlier configurations, which peers may still request.
     earlier: FxHashMap<BatchId, LogPosition>,
 }
@@ -135,6 +139,19 @@ impl Payloads {
             self.forget(&id);
             self.damaged.insert(id);
         }
+    }
+
+    /// Keeps the corruption of a payload for the repair log. A checkpoint at `instance` covers its batch.
+    pub(super) fn report_corrupt(&mut self, fault: Fault, instance: Instance) {
+        if let Fault::Corrupt { path, .. } = &fault {
+            let (_, covered_at) = self.unreported.entry(path.clone()).or_insert((fault, instance));
+            *covered_at = instance.max(*covered_at);
+        }
+    }
+
+    /// Takes the reported corruption: one fault for each file, and the instance of a checkpoint that covers it.
+    pub(crate) fn take_corruption(&mut self) -> impl Iterator<Item = (Fault, Instance)> + use<> {
+        std::mem::take(&mut self.unreported).into_values()
     }
 
     /// Returns the WAL position of a payload from an earlier configuration.

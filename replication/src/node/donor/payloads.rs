@@ -146,7 +146,7 @@ fn read_and_send(source: &mut Source<'_>, wanted: Wanted, need: Need) -> Result<
         // Another copy has replaced this one since the request.
         Err(Fault::Corrupt { .. }) if source.core.paxos().payload(&id).is_some_and(|present| present != position) => {}
         Err(fault @ Fault::Corrupt { .. }) => {
-            source.core.ordering.payload_corrupt(id, None, &fault);
+            source.core.ordering.payload_corrupt(id, None, fault);
             // A peer that needs the payload receives a checkpoint that covers it instead.
             let gate = source.recovery.proposal_gate(source.core);
             source.checkpoints.take_soon(source.core, gate);

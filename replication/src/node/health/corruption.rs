@@ -10,7 +10,8 @@
 //!
 //! In `Found`, the replica still serves every key that it can read. It leaves that state only if another replica
 //! serves, so corruption that no repair can fix never takes the last one out of service. The [repair
-//! log](crate::repair_log) carries the finding across the restart. It also records rebuilt indexes.
+//! log](crate::repair_log) carries the finding across the restart. It also records rebuilt indexes, and corrupt
+//! payloads in the WAL.
 
 use crate::constants::timeouts::{ALARM_DELAY_TICKS, CORRUPTION_STAGGER_TICKS, REPAIR_LOG_RETRY_TICKS};
 use crate::core::Core;
@@ -21,6 +22,7 @@ use crate::repair_log::{RepairKind, RepairLog};
 use crate::types::alarm::Alarm;
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
+use skink_engine::position::Instance;
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -49,8 +51,12 @@ pub(crate) struct Corruption {
     log: RepairLog,
     /// The last tick at which the cluster needed this replica.
     needed_at: u64,
-    /// The corruption of the rebuilt indexes that the log does not have yet, and the tick of the next attempt.
-    unrecorded: (Vec<Fault>, u64),
+    /// The repairs without a restart that the log does not have yet, and the tick of the next attempt.
+    unrecorded: (Vec<(RepairKind, Fault)>, u64),
+    /// The instance from which on a checkpoint covers all corrupt payloads that have been found in the WAL.
+    wal_covered_at: Instance,
+    /// An older checkpoint that has the damage which is being repaired.
+    damaged_fallback: Option<Instance>,
 }
 
 impl Corruption {
@@ -59,6 +65,10 @@ impl Corruption {
     pub(crate) fn start(&mut self, cx: &Context, missing: Vec<Fault>) -> Result<BTreeSet<SegmentId>, Fault> {
         self.log = RepairLog::load(cx.catalog()?);
         let (checkpoints, mut faults) = (cx.engine.checkpoints(), missing);
+        if self.log.has_unfinished(RepairKind::Wal) {
+            // The replay finds again what the next checkpoint would not cover.
+            self.wal_covered_at = checkpoints.last_checkpoint().next();
+        }
         for segment in self.log.suspects() {
             // Damage that the checkpoint does not have is repaired by the replay.
             self.state = State::Repairing;
@@ -67,7 +77,13 @@ impl Corruption {
                 result => result?,
             }
         }
-        if !faults.is_empty() {
+        if faults.is_empty() {
+            // No hand-off follows, whose checkpoint would replace all others.
+            let is_corrupt =
+                |instance, segment| matches!(checkpoints.verify_segment(instance, segment), Err(Fault::Corrupt { .. }));
+            let mut older = checkpoints.restart_points().into_iter().skip(1);
+            self.damaged_fallback = older.find(|instance| self.log.suspects().any(|it| is_corrupt(*instance, it)));
+        } else {
             // Each would otherwise cost a restart of its own.
             faults.extend(checkpoints.incomplete_segments());
         }
@@ -125,28 +141,37 @@ impl Corruption {
         })
     }
 
-    /// Records the indexes that the engine has rebuilt. No repair depends on that, so a catalog that cannot be written
-    /// only postpones it. Meanwhile, the engine keeps the latest ones.
-    fn record_rebuilt_indexes(&mut self, cx: &Context) -> Result<(), Fault> {
+    /// Records the repairs that need no restart: rebuilt indexes, and corrupt payloads in the WAL. None depends on its
+    /// record, so a catalog that cannot be written only postpones that. Later ones wait where they were found.
+    fn record_repairs_in_place(&mut self, core: &mut Core) -> Result<(), Fault> {
+        let cx = &core.cx;
         if cx.now < self.unrecorded.1 {
             return Ok(());
         }
-        let mut faults = std::mem::take(&mut self.unrecorded.0);
-        if faults.is_empty() {
-            faults = cx.engine.store().take_rebuilt_indexes();
+        let mut found = std::mem::take(&mut self.unrecorded.0);
+        if found.is_empty() {
+            found.extend(cx.engine.store().take_rebuilt_indexes().into_iter().map(|fault| (RepairKind::Index, fault)));
+            for (fault, instance) in core.ordering.payloads.take_corruption() {
+                self.wal_covered_at = self.wal_covered_at.max(instance);
+                found.push((RepairKind::Wal, fault));
+            }
         }
-        if faults.is_empty() {
+        let is_wal_covered = cx.engine.checkpoints().last_checkpoint() >= self.wal_covered_at;
+        if found.is_empty() && !(is_wal_covered && self.log.has_unfinished(RepairKind::Wal)) {
             return Ok(());
         }
         let result = self.update_log(cx, |log| {
-            for fault in &faults {
-                log.begin(RepairKind::Index, fault, cx.clock().now_ms());
+            for (kind, fault) in &found {
+                log.begin(*kind, fault, cx.clock().now_ms());
                 log.finish(RepairKind::Index, cx.clock().now_ms());
+            }
+            if is_wal_covered {
+                log.finish(RepairKind::Wal, cx.clock().now_ms());
             }
         });
         if let Err(fault) = &result {
-            tracing::warn!(%fault, "cannot record the repair of an index yet");
-            self.unrecorded = (faults, cx.now + REPAIR_LOG_RETRY_TICKS);
+            tracing::warn!(%fault, "cannot record a repair yet");
+            self.unrecorded = (found, cx.now + REPAIR_LOG_RETRY_TICKS);
         }
         allow_unchanged(result)
     }
@@ -229,7 +254,8 @@ impl Corruption {
 
     /// Records that the scrubber has verified all segments in a row.
     pub(crate) fn on_verified(&mut self, cx: &Context) -> Result<(), Fault> {
-        if self.is_active() || !self.log.clone().note_verified() {
+        // The scrubber does not read the WAL, where the same incident may have damaged more files.
+        if self.is_active() || self.log.has_unfinished(RepairKind::Wal) || !self.log.clone().note_verified() {
             return Ok(());
         }
         allow_unchanged(self.update_log(cx, |log| _ = log.note_verified()))
@@ -239,9 +265,9 @@ impl Corruption {
     ///
     /// # Errors
     /// The disk keeps corrupting data, and the cluster can do without this replica. Also returns disk faults.
-    pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery) -> Result<(), Fault> {
+    pub(crate) fn tick(&mut self, core: &mut Core, recovery: &Recovery) -> Result<(), Fault> {
+        self.record_repairs_in_place(core)?;
         let cx = &core.cx;
-        self.record_rebuilt_indexes(cx)?;
         match &mut self.state {
             State::Found { faults, since } => match delay_of_repair(core, recovery) {
                 None => *since = cx.now,
@@ -252,6 +278,9 @@ impl Corruption {
                 }
             },
             State::Repairing if !cx.engine.checkpoints().is_damaged() => {
+                if !self.retire_damaged_fallback(core, recovery)? {
+                    return self.stop_if_unreliable(core);
+                }
                 self.log.suspects().for_each(|segment| cx.engine.archive().suspect(segment));
                 match self.update_log(cx, |log| log.finish(RepairKind::Segment, cx.clock().now_ms())) {
                     Err(fault) if fault.is_transient() => return Ok(()),
@@ -263,6 +292,22 @@ impl Corruption {
             State::Clean | State::Restarting { .. } | State::Repairing => {}
         }
         self.stop_if_unreliable(core)
+    }
+
+    /// Retires an older checkpoint that still has the damage, and returns whether none is left. Until this replica has
+    /// a complete state and can be their donor, the peers may need its other segments.
+    fn retire_damaged_fallback(&self, core: &Core, recovery: &Recovery) -> Result<bool, Fault> {
+        let checkpoints = core.cx.engine.checkpoints();
+        let Some(instance) = self.damaged_fallback.filter(|it| checkpoints.restart_points().contains(it)) else {
+            return Ok(true);
+        };
+        if !recovery.is_up_to_date(core) {
+            return Ok(false);
+        }
+        match checkpoints.retire_up_to(instance) {
+            Err(fault) if fault.is_transient() => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     fn begin_repair(&mut self, core: &Core, faults: Vec<Fault>) -> Result<(), Fault> {

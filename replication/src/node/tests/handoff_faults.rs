@@ -6,6 +6,7 @@ use crate::batch::LocalCommand;
 use crate::node::ReadAhead;
 use crate::node::ReadyReads;
 use crate::paxos::{Barrier, CycleNumber, Delivered, DeliveredContent};
+use crate::repair_log::RepairKind;
 use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
 use std::sync::Arc;
 
@@ -238,7 +239,17 @@ fn corrupt_wal_batch_is_fetched_from_peers() {
     cluster.start(other);
     cluster.until("it serves", |cluster| cluster.serves(other));
     cluster.is_there(other, &keys);
+    check_wal_repair(&mut cluster, other);
+}
+
+/// Checks that a replica records one repair for the corrupt batches of a WAL file, and ends it with a checkpoint.
+fn check_wal_repair(cluster: &mut Cluster, number: u8) {
+    cluster.until("it is recorded", |cluster| cluster.node(number).repairs().count(RepairKind::Wal) > 0);
+    cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
+    cluster.until("it is finished", |cluster| !cluster.node(number).repairs().has_unfinished(RepairKind::Wal));
+    let repairs: Vec<_> = cluster.node(number).repairs().repairs().collect();
+    assert!(matches!(repairs[..], [repair] if repair.file.ends_with(".log")), "{repairs:?}");
 }
 
 #[test]
@@ -251,6 +262,7 @@ fn corrupt_batch_at_peer_does_not_block_recovery() {
     cluster.start(other);
     cluster.until("it serves", |cluster| cluster.serves(other));
     cluster.is_there(other, &keys);
+    check_wal_repair(&mut cluster, leader);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::recovery::RecoveryMode;
 use crate::repair_log::{MAX_INCIDENTS, RepairKind};
 use skink_engine::env::Open;
 use skink_engine::env::sim::Faults;
-use skink_engine::key::Key;
+use skink_engine::key::{Key, SegmentId};
 use skink_engine::position::Instance;
 use std::path::PathBuf;
 
@@ -190,6 +190,25 @@ fn damage_at_all_replicas_heals_from_their_checkpoints() {
         check_healed(&mut cluster);
         (1..=3).for_each(|number| cluster.has(number, &["only in the WAL".into()]));
     }
+}
+
+#[test]
+fn older_checkpoint_with_the_damage_is_retired_when_the_repair_ends() {
+    let mut cluster = saved(RecoveryMode::Handoff);
+    cluster.tune = |options| options.checkpoint_log_bytes = u64::MAX;
+    (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
+    cluster.put(1, "later");
+    cluster.check_equal(&[1, 2, 3]);
+    assert!((1..=3).all(|number| restart_points(&mut cluster, number).len() == 2));
+    stop_all_replicas(&mut cluster);
+    cluster.until("all are ready", |cluster| (1..=3).all(|it| cluster.runs(it) && cluster.node(it).is_ready()));
+    for number in 1..=3 {
+        let checkpoints = cluster.node(number).core.cx.engine.checkpoints();
+        for instance in checkpoints.restart_points() {
+            (0..2).for_each(|segment| checkpoints.verify_segment(instance, SegmentId(segment)).unwrap());
+        }
+    }
+    check_healed(&mut cluster);
 }
 
 #[test]

@@ -1,18 +1,20 @@
 //! The repair of segments: what operators see, kills during it, damage at all replicas, and its limit.
 
 use super::{
-    OPTIONS, Supervisor, files, fill, has_all_keys, is_ready, rebuild_by_hand, repairs, save_everywhere, try_call,
+    OPTIONS, Supervisor, files, fill, has_all_keys, is_ready, key, rebuild_by_hand, repairs, save_everywhere, try_call,
     value, with_stale_reads,
 };
 use crate::load::Load;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
-use skink_tests::{Cluster, Release, Server, Watchdog, seed};
+use skink_tests::wire::request;
+use skink_tests::{Certificates, Cluster, Release, Server, Watchdog, seed};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::Duration;
 
 /// Flips a bit of `value` in a server's segment file, and returns the name of that file.
@@ -74,7 +76,7 @@ fn repair_is_visible_and_needs_no_supervisor() {
         file
     });
     // It was not ready before the repair was durable.
-    assert_eq!(cluster.info(damaged, "repairs").unwrap(), "index=0,segment=1,replica=0");
+    assert_eq!(cluster.info(damaged, "repairs").unwrap(), "index=0,segment=1,wal=0,replica=0");
     assert_eq!(cluster.info(damaged, "repairs_unfinished").unwrap(), "0");
     cluster.server(damaged).assert_verifies();
     for _ in 0..2 {
@@ -86,6 +88,63 @@ fn repair_is_visible_and_needs_no_supervisor() {
         cluster.restart(damaged);
     }
     wait_until("all keys", || has_all_keys(&cluster, damaged), String::new);
+    cluster.finish();
+}
+
+#[test]
+fn restart_keeps_the_settings_in_effect() {
+    let _watchdog = Watchdog::minutes(5, "restart_keeps_the_settings_in_effect");
+    let certificates = Certificates::create();
+    let [config, users, server, peer] =
+        ["skink.toml", "users", "server.pem", "replica-1.pem"].map(|it| certificates.path(it));
+    let default = "user default on nopass ~* +@all\n";
+    fs::write(&config, format!("acl_file = {users:?}\ntls_cert = {server:?}\n")).unwrap();
+    fs::write(&users, format!("{default}user revoked on >old-secret ~* +@all\n")).unwrap();
+    let mut cluster = Cluster::start(&[OPTIONS, &["--config", &config, "--peer-cert", &peer]].concat());
+    fill(&cluster);
+    fs::write(&users, format!("{default}user reader on >new-secret ~* +get\n")).unwrap();
+    cluster.wire(1).exchange("ACL LOAD", "+OK");
+    cluster.wire(1).exchange("CONFIG SET maxclients 77", "+OK");
+    fs::write(&users, format!("{default}user reader on >new-secret ~* +@nosuch\n")).unwrap();
+    [&config, &server].into_iter().for_each(|path| fs::write(path, "half written").unwrap());
+    fs::remove_file(&peer).unwrap();
+    // The second restart passes on what the first one has inherited.
+    for count in 1..=2 {
+        flip(cluster.server(1), &value(7));
+        try_call(&cluster, 1, &[b"GET", key(7).as_bytes()]);
+        let is_repaired = |cluster: &Cluster| repairs(cluster, 1, "segment") == Some(count) && is_ready(cluster, 1);
+        Supervisor::of(&[]).until(&mut cluster, "the repair", is_repaired);
+        cluster.wait_for_info(1, "alarms", |alarms| alarms.contains("users_invalid"));
+        let mut wire = cluster.wire(1);
+        assert!(wire.say("CONFIG GET maxclients").ends_with("\\n77\\r\\n"));
+        assert!(wire.say("AUTH revoked old-secret").starts_with("-WRONGPASS "));
+        wire.exchange("AUTH reader new-secret", "+OK");
+        assert!(wire.say("SET k v").starts_with("-NOPERM "));
+    }
+    let process = Path::new("/proc").join(cluster.server(1).pid().to_string());
+    let mut open = fs::read_dir(process.join("fd")).unwrap().filter_map(|it| fs::read_link(it.ok()?.path()).ok());
+    assert_eq!(open.find(|name| name.to_string_lossy().contains("memfd:")), None);
+    fs::write(&users, default).unwrap();
+    cluster.wait_for_info(1, "alarms", |alarms| !alarms.contains("users_invalid"));
+}
+
+#[test]
+fn write_that_meets_the_damage_is_answered() {
+    let _watchdog = Watchdog::minutes(5, "write_that_meets_the_damage_is_answered");
+    let mut cluster = Cluster::start(OPTIONS);
+    fill(&cluster);
+    let damaged = cluster.follower();
+    let mut wire = cluster.wire(damaged);
+    wire.exchange("PING", "+PONG");
+    // The write must arrive before the scrubber begins a graceful restart.
+    cluster.server(damaged).pause();
+    flip(cluster.server(damaged), &value(7));
+    wire.send(&request(&[b"APPEND", key(7).as_bytes(), b"!"]));
+    cluster.server(damaged).resume();
+    let reply = wire.words();
+    assert!(reply.starts_with("-UNCERTAIN ") || crate::client::is_refused(&reply), "{reply}");
+    Supervisor::of(&[])
+        .until(&mut cluster, "the repair", |it| repairs(it, damaged, "segment") == Some(1) && is_ready(it, damaged));
     cluster.finish();
 }
 
@@ -156,7 +215,7 @@ fn bad_bit_at_each_replica_is_repaired() {
         }
     }
     Supervisor::of(&REPLICAS).until_healed(&mut cluster);
-    assert_eq!(REPLICAS.map(|it| cluster.info(it, "repairs").unwrap()), ["index=0,segment=1,replica=0"; 3]);
+    assert_eq!(REPLICAS.map(|it| cluster.info(it, "repairs").unwrap()), ["index=0,segment=1,wal=0,replica=0"; 3]);
     cluster.finish();
 }
 

@@ -143,7 +143,7 @@ fn every_index_repair_is_reported_once_and_a_single_server_has_no_limit() {
     for count in 1..=6 {
         std::fs::OpenOptions::new().write(true).open(&image).unwrap().write_all_at(&[0; 4096], 4096).unwrap();
         let info = || server.wire().say("INFO skink");
-        wait_until("the repair", || info().contains(&format!("repairs:index={count},segment=0,replica=0")), info);
+        wait_until("the repair", || info().contains(&format!("repairs:index={count},segment=0,wal=0,replica=0")), info);
     }
     let file = image.file_name().unwrap().to_str().unwrap();
     for _ in 0..2 {

@@ -1,7 +1,7 @@
 //! Races between a key's expiry and an in-flight write that would persist it.
 
 use crate::SMALL;
-use skink_tests::wire::{pipeline, request};
+use skink_tests::wire::pipeline;
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,10 +65,10 @@ fn race(mut writer: Wire, mut reader: Wire, look: Look) {
         for (number, key) in keys.iter().enumerate() {
             let ahead = Duration::from_micros(100 * (number as u64 % 10));
             std::thread::sleep((end(number) - ahead).saturating_sub(since_1970()));
-            writer.send(
-                &[pipeline(&[&format!("PERSIST {key}")]), request(&[b"SETRANGE", b"long", b"999999", b"x"])].concat(),
-            );
+            // Creating a long string delays the batch.
+            writer.send(&pipeline(&[&format!("PERSIST {key}"), "DEL long", "SETRANGE long 999999 x"]));
             kept.extend((writer.reply() == b":1\r\n").then(|| key.clone()));
+            writer.reply();
             writer.reply();
         }
         is_over.store(true, Ordering::Relaxed);

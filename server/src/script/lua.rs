@@ -19,7 +19,7 @@ pub(super) use compiler::check_source_len;
 pub use compiler::{MAX_SOURCE_LEN, Script};
 
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
@@ -143,7 +143,6 @@ impl Vm {
 
     fn call(&self, script: &Script, host: &mut dyn Host, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
         let protocol = |is_resp3| if is_resp3 { ProtocolVersion::Resp3 } else { ProtocolVersion::Resp2 };
-        let mut buffer = BytesMut::with_capacity(512);
         // Returns the result, and whether it is an error table. The interrupt at its call has checked the limits.
         let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
             let frame = match from_lua::arguments(lua, &values, self.limits.max_memory())? {
@@ -151,7 +150,7 @@ impl Vm {
                 Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
                 Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
             };
-            let value = to_lua::convert(lua, &frame, protocol(is_resp3), &mut buffer)?;
+            let value = to_lua::convert(lua, &frame, protocol(is_resp3))?;
             Ok((value, matches!(frame, Frame::Error(_))))
         };
         let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self.lua.scope(|scope| {

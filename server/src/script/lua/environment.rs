@@ -1,8 +1,8 @@
 //! The global variables of scripts: runs the prelude, and supplies the functions that it cannot express in Lua.
 
 use super::errors::{self, PRELUDE_CHUNK};
-use super::limits::{Reservation, check_limits};
-use super::sha1;
+use super::limits::Reservation;
+use super::{sha1, to_lua};
 use crate::redis::REDIS_VERSION;
 use crate::util::hex;
 use crate::util::log_limiter::LogLimiter;
@@ -55,6 +55,9 @@ impl Environment {
         let _reservation = Reservation::new(lua, keys.iter().chain(arguments).map(|string| string.len() + 1).sum());
         self.set_inputs([Some(sequence(lua, keys)?), Some(sequence(lua, arguments)?)])?;
         self.globals.set_readonly(true);
+        // Lets the prelude call builtins directly. Code that is loaded under this flag keeps the globals that it finds,
+        // so it is set only during a run: making the table writable clears it.
+        self.globals.set_safeenv(true);
         Ok(())
     }
 
@@ -71,15 +74,7 @@ impl Environment {
 }
 
 fn sequence(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table> {
-    let table = lua.create_table_with_capacity(strings.len(), 0)?;
-    for (index, string) in (1_usize..).zip(strings) {
-        // mlua exempts the garbage of its protected calls from the limit, so it must be collected in time.
-        if index.is_multiple_of(1024) {
-            check_limits(lua)?;
-        }
-        table.raw_seti(index, LuaString::wrap(string))?;
-    }
-    Ok(table)
+    to_lua::array(lua, strings.len(), |index| to_lua::string(lua, &strings[index]))
 }
 
 /// Returns a number in `[0, 1)` from POSIX's `lrand48`, so that a seed gives the same sequence as in Redis.

@@ -5,12 +5,14 @@
 use super::Abort;
 use super::limits::{abort, check_limits, max_memory, out_of_memory};
 use crate::resp::{Arguments, ProtocolVersion, ReplyWriter};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use skink_engine::command::Double;
 
 /// Maximum nesting of tables in a reply.
 pub(super) const MAX_DEPTH: usize = 1000;
+/// The bytes of the buffer that the short arguments of one command share. It is small, because a write keeps all of it.
+const SHARED_BUFFER_LEN: usize = 128;
 
 /// Returns a command's arguments, or the error reply if the values cannot be arguments. Aborts beyond `max_bytes`.
 pub(super) fn arguments(
@@ -22,6 +24,7 @@ pub(super) fn arguments(
         return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
     }
     let mut arguments = Arguments::with_capacity(values.len());
+    let mut shared = BytesMut::with_capacity(SHARED_BUFFER_LEN);
     let mut bytes_left = max_bytes;
     for value in values {
         let bytes: &[u8] = match (value, number(value)) {
@@ -32,7 +35,12 @@ pub(super) fn arguments(
             _ => return Ok(Err("ERR Lua redis lib command arguments must be strings or integers")),
         };
         bytes_left = bytes_left.checked_sub(bytes.len() + size_of::<Bytes>()).ok_or_else(|| out_of_memory(lua))?;
-        arguments.push(Bytes::copy_from_slice(bytes));
+        if bytes.len() <= shared.capacity() {
+            shared.extend_from_slice(bytes);
+            arguments.push(shared.split().freeze());
+        } else {
+            arguments.push(Bytes::copy_from_slice(bytes));
+        }
     }
     Ok(Ok(arguments))
 }
@@ -122,7 +130,11 @@ impl Encoding<'_, '_> {
             return Ok(());
         }
         // Any value converts to a `bool`, for which mlua creates no reference.
-        let len = table.sequence_values::<bool>().try_fold(0, |len, entry| entry.map(|_| len + 1))?;
+        let mut len = 0;
+        table.for_each_value(|_: bool| {
+            len += 1;
+            Ok(())
+        })?;
         self.out.array(len);
         (1..=len).try_for_each(|index| self.value(&table.raw_get(index)?, depth))
     }

@@ -2,6 +2,9 @@
 //!
 //! Luau calls an interrupt at every call, return and loop iteration. Once a script is aborted, every interrupt raises
 //! an error, so a script that catches one gets no further than the next.
+//!
+//! The interrupt is always installed, because it also collects garbage before the heap reaches its limit. If a timer
+//! armed it instead, a script would fit its memory or not depending on how late the timer was.
 
 use super::Abort;
 use mlua::{Lua, VmState};

@@ -27,6 +27,7 @@ impl Host for FakeHost {
         let sequence = |form| Frame::Sequence(Box::new(Sequence::of(form, [Item::Bytes(b"a"), Item::Double(1.5)])));
         Ok(match &arguments[0][..] {
             b"echo" => Frame::Bulk(arguments[1].clone()),
+            b"list" => Frame::Array(arguments[1..].iter().cloned().map(Frame::Bulk).collect()),
             b"scalars" => Frame::Array(vec![Frame::OK, Frame::Boolean(true), Frame::Null, Frame::Integer(-7)]),
             b"map" => sequence(Form::Map),
             b"pairs" => sequence(Form::Pairs),
@@ -114,6 +115,52 @@ fn converts_for_resp3() {
         ("redis.setresp(3) return redis.call('pairs')", "*1 *2 $1 a ,1.5"),
     ];
     expect_replies(Resp3, &cases);
+}
+
+#[test]
+fn a_script_sees_the_reply_that_a_client_would() {
+    let sequence = |form, items: &[Item<'_>]| Frame::Sequence(Box::new(Sequence::of(form, items.iter().copied())));
+    let pair = || vec![(Frame::bulk("k"), Frame::Array(vec![Frame::Double(f64::NAN)]))];
+    let nested = [Item::Array(2), Item::Integer(-1), Item::Array(1), Item::Decimal(b"1e+30"), Item::Array(0)];
+    let frames = [
+        Frame::simple("a\r\nb"),
+        Frame::error("ERR a\nb"),
+        Frame::Null,
+        Frame::Array(vec![Frame::Boolean(false), Frame::Boolean(true), Frame::Double(f64::NEG_INFINITY)]),
+        Frame::Array(
+            [&b""[..], b"a\0b", b"\xff", "é".as_bytes(), &[b'x'; 257]].map(|it| Frame::bulk(it.to_vec())).into(),
+        ),
+        Frame::Set(vec![Frame::Integer(7)]),
+        Frame::Map(pair()),
+        Frame::PairMap(pair()),
+        sequence(Form::Array, &nested),
+        sequence(Form::Set, &[Item::Bytes(b"\xff")]),
+        sequence(Form::Map, &[Item::Bytes(b"k"), Item::Array(1), Item::Double(-0.0)]),
+        sequence(Form::Pairs, &[Item::Bytes(b"a"), Item::Double(0.1), Item::Bytes(b"b"), Item::Decimal(b"2")]),
+    ];
+    with_vm(|vm| {
+        for (frame, version) in frames.iter().flat_map(|frame| [(frame, Resp2), (frame, Resp3)]) {
+            let (mut direct, mut converted) = (BytesMut::new(), BytesMut::new());
+            frame.write(&mut ReplyWriter::new(&mut direct, version));
+            let value = to_lua::convert(&vm.lua, frame, version).unwrap();
+            vm.encoder.write(&vm.lua, &value, version, &mut ReplyWriter::new(&mut converted, version)).unwrap();
+            assert_eq!(converted, direct, "{frame:?} in {version:?}");
+        }
+        // The encoder would hide a line break.
+        let status = to_lua::convert(&vm.lua, &frames[0], Resp2).unwrap();
+        assert_eq!(status.as_table().unwrap().raw_get::<String>("ok").unwrap(), "a  b");
+    });
+}
+
+#[test]
+fn arguments_of_any_length_keep_their_bytes() {
+    let source = r"
+        for len = 0, 300 do
+            local sent = {('a'):rep(len), '', ('\255'):rep(len % 70), 'b', ('c'):rep(300 - len)}
+            local received = redis.call('list', unpack(sent))
+            assert(#received == #sent and table.concat(received, ',') == table.concat(sent, ','))
+        end";
+    expect_replies(Resp2, &[(source, "$-1")]);
 }
 
 #[test]
@@ -209,6 +256,37 @@ fn scripts_share_no_state_and_reach_nothing_outside() {
     });
 }
 
+#[test]
+fn each_run_sees_its_own_keys_and_arguments() {
+    with_vm(|vm| {
+        let mut scripts = Vec::new();
+        for input in ["a", "b", "c"] {
+            // All but the first are compiled after a run.
+            let source = b"--!optimize 2\nlocal function f() return KEYS[1] .. ARGV[1] end return f() .. _G.KEYS[1]";
+            scripts.push(vm.compile(sha1(input.as_bytes()), source).unwrap());
+            for script in &scripts {
+                let (inputs, mut out) = ([Bytes::from(input)], BytesMut::new());
+                let mut reply = ReplyWriter::new(&mut out, Resp2);
+                vm.run(script, &inputs, &inputs, &mut FakeHost(Arc::default()), &mut reply).unwrap();
+                assert_eq!(out, format!("$3\r\n{}\r\n", input.repeat(3)));
+            }
+        }
+    });
+}
+
+#[test]
+fn removed_builtins_cannot_be_called_directly() {
+    with_vm(|vm| {
+        for call in ["typeof(1)", "rawlen({})", "bit32.band(1)", "buffer.len(1)", "vector.create(1, 2, 3)"] {
+            expect(vm, &format!("--!optimize 2\nreturn {call}"), "nonexistent global variable");
+        }
+        for call in ["math.clamp(1, 2, 3)", "math.round(1)", "table.unpack({1})"] {
+            expect(vm, &format!("--!optimize 2\nreturn {call}"), "attempt to call a nil value");
+        }
+        expect(vm, "--!optimize 2\nreturn tostring(0.1 + 0.2)", "$3 0.3");
+    });
+}
+
 /// Ways to run the function `f` that might hide its error.
 const CATCHERS: [&str; 9] = [
     "f()",
@@ -295,7 +373,7 @@ fn conversions_count_toward_the_memory_limit() {
 }
 
 fn reply(vm: &Vm, frame: &Frame) -> mlua::Result<()> {
-    to_lua::convert(&vm.lua, frame, Resp2, &mut BytesMut::new()).map(drop)
+    to_lua::convert(&vm.lua, frame, Resp2).map(drop)
 }
 
 fn decode(vm: &Vm, decoder: &str, input: &[u8]) -> mlua::Result<Value> {
@@ -365,6 +443,27 @@ fn the_densest_inputs_fit_their_reservation() {
             let before = vm.lua.used_memory();
             let _value = decode(vm, "cmsgpack.unpack", &input).unwrap();
             assert!(vm.lua.used_memory() - before <= input.len() * MAX_EXPANSION, "{element:?}");
+        });
+    }
+}
+
+#[test]
+fn the_densest_replies_fit_their_reservation() {
+    let sequence = |form, items: &[Item<'_>]| {
+        Frame::Sequence(Box::new(Sequence::of(form, items.iter().copied().cycle().take(items.len() * 4097))))
+    };
+    let frames = [
+        Frame::Array(vec![Frame::simple(""); 4097]),
+        Frame::Set(vec![Frame::Map(Vec::new()); 4097]),
+        sequence(Form::Pairs, &[Item::Decimal(b"1"), Item::Decimal(b"1")]),
+        sequence(Form::Array, &[&[Item::Array(9)][..], &[Item::Decimal(b"1"); 9]].concat()),
+        sequence(Form::Array, &[&[Item::Array(1); 9][..], &[Item::Null]].concat()),
+    ];
+    for (index, frame) in frames.iter().enumerate() {
+        with_vm(|vm| {
+            let before = vm.lua.used_memory();
+            let _value = to_lua::convert(&vm.lua, frame, Resp3).unwrap();
+            assert!(vm.lua.used_memory() - before <= to_lua::input_len(frame) * MAX_EXPANSION, "reply {index}");
         });
     }
 }

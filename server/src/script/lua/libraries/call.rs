@@ -3,7 +3,7 @@
 use super::{check_limits, out_of_memory};
 use crate::script::lua::limits::{Reservation, max_memory};
 use mlua::{BorrowedBytes, Error, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
-use std::{cell::Cell, fmt::Display};
+use std::fmt::Display;
 
 /// The most values that a function returns, which is the size of a native function's stack in Lua 5.1.
 pub(super) const MAX_RESULTS: usize = 8000;
@@ -135,22 +135,5 @@ impl<'a> Output<'a> {
     pub fn finish(self) -> Result<LuaString> {
         let _reservation = Reservation::new(self.lua, self.len() + 1);
         self.lua.create_string(self.bytes)
-    }
-}
-
-/// Carries the first Lua error past a deserializer, whose own errors can hold only text.
-#[derive(Default)]
-pub(super) struct FirstError(Cell<Option<Error>>);
-
-impl FirstError {
-    /// Keeps an error unless there is an earlier one, and returns a placeholder that stops the deserializer.
-    pub fn keep<E: serde::de::Error>(&self, error: Error) -> E {
-        self.0.set(Some(self.take().unwrap_or(error)));
-        E::custom("")
-    }
-
-    /// Returns the error that was kept, if any.
-    pub fn take(&self) -> Option<Error> {
-        self.0.take()
     }
 }

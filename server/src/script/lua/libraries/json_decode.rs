@@ -3,7 +3,6 @@
 //! serde_json checks the grammar and unescapes strings. It receives its input one token at a time, because `cjson`
 //! accepts more than JSON (strings of any bytes, and the numbers of C) and its errors name the offending token.
 
-use super::call::FirstError;
 use super::json::{ARRAY_MARKER, Settings};
 use super::{MAX_DEPTH, check_limits};
 use crate::script::lua::limits::Reservation;
@@ -116,6 +115,23 @@ fn string(text: &[u8]) -> (Token<'_>, usize) {
             [b'\\', ..] => return (Token::Invalid("invalid escape code"), at),
             _ => return (Token::Invalid("unexpected end of string"), at),
         };
+    }
+}
+
+/// Carries the first Lua error past a deserializer, whose own errors can hold only text.
+#[derive(Default)]
+struct FirstError(Cell<Option<Error>>);
+
+impl FirstError {
+    /// Keeps an error unless there is an earlier one, and returns a placeholder that stops the deserializer.
+    fn keep<E: serde::de::Error>(&self, error: Error) -> E {
+        self.0.set(Some(self.take().unwrap_or(error)));
+        E::custom("")
+    }
+
+    /// Returns the error that was kept, if any.
+    fn take(&self) -> Option<Error> {
+        self.0.take()
     }
 }
 

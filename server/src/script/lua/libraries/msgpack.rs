@@ -1,13 +1,11 @@
-//! `cmsgpack`. Packing uses `rmp`, the layer below rmp-serde, because serde's strings must be UTF-8.
+//! `cmsgpack`. It uses `rmp` without serde, whose strings must be UTF-8.
 
-use super::call::{Call, FirstError, MAX_RESULTS, Output, define, shape};
+use super::call::{Call, MAX_RESULTS, Output, define, shape};
 use super::{MAX_DEPTH, check_limits};
 use crate::script::lua::limits::Reservation;
-use mlua::{Error, ExternalResult, Lua, MultiValue, Table, Value};
-use rmp::encode;
-use rmp_serde::decode::Error::{InvalidDataRead, InvalidMarkerRead};
-use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-use std::fmt;
+use crate::script::lua::to_lua::{self, Element};
+use mlua::{Either, Error, ExternalResult, IntoLua, Lua, MultiValue, Table, Value};
+use rmp::{Marker, encode};
 
 /// Tables that are nested more deeply are packed as nil, which also ends cycles.
 const MAX_PACK_DEPTH: i32 = 16;
@@ -71,118 +69,111 @@ fn unpack(call: &Call, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
         )));
     }
     let beyond_end = || Error::runtime(format_args!("Start offset {offset} greater than input length {length}."));
-    let mut parser = rmp_serde::Deserializer::new(input.get(offset as usize..).ok_or_else(beyond_end)?);
+    let mut decoder = Decoder { lua: call.lua, rest: input.get(offset as usize..).ok_or_else(beyond_end)? };
     let mut values = MultiValue::new();
-    let error = FirstError::default();
-    let _reservation = Reservation::new(call.lua, parser.get_ref().len());
-    while !parser.get_ref().is_empty() && (wants_all || values.len() < limit as usize) {
+    let _reservation = Reservation::new(call.lua, decoder.rest.len());
+    while !decoder.rest.is_empty() && (wants_all || values.len() < limit as usize) {
         if values.len() == MAX_RESULTS {
             return Err(Error::runtime(
                 "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
             ));
         }
-        let value = Builder { lua: call.lua, error: &error, depth: 1 }.deserialize(&mut parser);
-        values.push_back(value.map_err(|cause| {
-            error.take().unwrap_or(Error::runtime(match cause {
-                InvalidDataRead(_) | InvalidMarkerRead(_) => "Missing bytes in input.",
-                _ => "Bad data format in input.",
-            }))
-        })?);
+        values.push_back(decoder.value(1)?.into_lua(call.lua)?);
     }
     if !wants_all {
-        let left = parser.get_ref().len();
+        let left = decoder.rest.len();
         values.push_front(Value::Number(if left == 0 { -1.0 } else { (length - left) as f64 }));
     }
     Ok(values)
 }
 
-/// Builds one Lua value.
-#[derive(Clone, Copy)]
-struct Builder<'a> {
+/// Builds Lua values from the start of its input.
+struct Decoder<'a> {
     lua: &'a Lua,
-    error: &'a FirstError,
-    depth: i32,
+    rest: &'a [u8],
 }
 
-impl Builder<'_> {
-    fn carry<T, E: de::Error>(self, result: mlua::Result<T>) -> Result<T, E> {
-        result.map_err(|error| self.error.keep(error))
+impl<'a> Decoder<'a> {
+    fn value(&mut self, depth: i32) -> mlua::Result<Element<'a>> {
+        check_limits(self.lua)?;
+        let marker = Marker::from_u8(self.unsigned(1)? as u8);
+        // The number or the length, which is in the marker or follows it.
+        let field = match marker {
+            Marker::FixPos(field) | Marker::FixStr(field) | Marker::FixArray(field) | Marker::FixMap(field) => {
+                field.into()
+            }
+            Marker::U8 | Marker::I8 | Marker::Str8 | Marker::Bin8 | Marker::Ext8 => self.unsigned(1)?,
+            Marker::U16 | Marker::I16 | Marker::Str16 | Marker::Bin16 | Marker::Ext16 => self.unsigned(2)?,
+            Marker::U32 | Marker::I32 | Marker::Str32 | Marker::Bin32 | Marker::Ext32 => self.unsigned(4)?,
+            Marker::Array16 | Marker::Map16 => self.unsigned(2)?,
+            Marker::Array32 | Marker::Map32 | Marker::F32 => self.unsigned(4)?,
+            Marker::U64 | Marker::I64 | Marker::F64 => self.unsigned(8)?,
+            _ => 0,
+        };
+        Ok(Either::Right(match marker {
+            Marker::Null => Value::Nil,
+            Marker::True => Value::Boolean(true),
+            Marker::False => Value::Boolean(false),
+            Marker::FixPos(_) | Marker::U8 | Marker::U16 | Marker::U32 => Value::Number(field as f64),
+            Marker::FixNeg(number) => Value::Number(number.into()),
+            Marker::I8 => Value::Number((field as i8).into()),
+            Marker::I16 => Value::Number((field as i16).into()),
+            Marker::I32 => Value::Number((field as i32).into()),
+            // Integers from 2^63 become negative, as in Redis.
+            Marker::I64 | Marker::U64 => Value::Number(field as i64 as f64),
+            Marker::F32 => Value::Number(f32::from_bits(field as u32).into()),
+            Marker::F64 => Value::Number(f64::from_bits(field)),
+            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => return self.string(field),
+            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => return self.string(field),
+            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Value::Table(self.array(field, depth)?),
+            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Value::Table(self.map(field, depth)?),
+            // An extension, or the reserved marker.
+            _ => return Err(Error::runtime("Bad data format in input.")),
+        }))
     }
 
-    /// Returns an empty table and the builder of its contents. It reserves no space, because lengths can be false.
-    fn open(self) -> mlua::Result<(Table, Self)> {
-        if self.depth > MAX_DEPTH {
+    fn bytes(&mut self, len: u64) -> mlua::Result<&'a [u8]> {
+        self.rest.split_off(..len as usize).ok_or_else(|| Error::runtime("Missing bytes in input."))
+    }
+
+    /// Consumes a big-endian integer of `len` bytes.
+    fn unsigned(&mut self, len: u64) -> mlua::Result<u64> {
+        Ok(self.bytes(len)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+
+    fn string(&mut self, len: u64) -> mlua::Result<Element<'a>> {
+        to_lua::string(self.lua, self.bytes(len)?)
+    }
+
+    /// Returns an empty table. It reserves no space, because lengths can be false.
+    fn table(&self, depth: i32) -> mlua::Result<Table> {
+        if depth > MAX_DEPTH {
             return Err(Error::runtime(format_args!("stack overflow (more than {MAX_DEPTH} nested arrays and maps)")));
         }
-        Ok((self.lua.create_table()?, Builder { depth: self.depth + 1, ..self }))
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Builder<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
-        self.carry(check_limits(self.lua))?;
-        parser.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Builder<'_> {
-    type Value = Value;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
-        formatter.write_str("a MessagePack value other than an extension")
+        self.lua.create_table()
     }
 
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Nil)
-    }
-
-    fn visit_bool<E>(self, truth: bool) -> Result<Value, E> {
-        Ok(Value::Boolean(truth))
-    }
-
-    fn visit_i64<E>(self, integer: i64) -> Result<Value, E> {
-        Ok(Value::Number(integer as f64))
-    }
-
-    /// Integers from 2^63 become negative, as in Redis.
-    fn visit_u64<E: de::Error>(self, integer: u64) -> Result<Value, E> {
-        self.visit_i64(integer as i64)
-    }
-
-    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
-        Ok(Value::Number(number))
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
-        self.visit_bytes(text.as_bytes())
-    }
-
-    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Value, E> {
-        self.carry(self.lua.create_string(bytes).map(Value::String))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Value, A::Error> {
-        let (table, inner) = self.carry(self.open())?;
-        let mut index = 0;
-        while let Some(value) = array.next_element_seed(inner)? {
-            index += 1;
-            self.carry(table.raw_seti(index, value))?;
+    fn array(&mut self, len: u64, depth: i32) -> mlua::Result<Table> {
+        let table = self.table(depth)?;
+        for index in 0..len as usize {
+            table.raw_seti(index + 1, self.value(depth + 1)?)?;
         }
-        Ok(Value::Table(table))
+        Ok(table)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let (table, inner) = self.carry(self.open())?;
-        while let Some((key, value)) = map.next_entry_seed(inner, inner)? {
-            self.carry(match key {
+    fn map(&mut self, len: u64, depth: i32) -> mlua::Result<Table> {
+        let table = self.table(depth)?;
+        for _ in 0..len {
+            let (key, value) = (self.value(depth + 1)?, self.value(depth + 1)?);
+            match key {
                 // The VM's own errors would come with a traceback.
-                Value::Nil => Err(Error::runtime("table index is nil")),
-                Value::Number(number) if number.is_nan() => Err(Error::runtime("table index is NaN")),
-                _ => table.raw_set(key, value),
-            })?;
+                Either::Right(Value::Nil) => return Err(Error::runtime("table index is nil")),
+                Either::Right(Value::Number(number)) if number.is_nan() => {
+                    return Err(Error::runtime("table index is NaN"));
+                }
+                _ => table.raw_set(key, value)?,
+            }
         }
-        Ok(Value::Table(table))
+        Ok(table)
     }
 }

@@ -104,6 +104,10 @@ fn msgpack_matches_redis() {
         ("hex(cmsgpack.pack(cycle))", "91919191919191919191919191919191c0"),
         (r"list(cmsgpack.unpack('\147\1\192\222\0\1\161a\194\7'))", r#"[[1,null,{"a":false}],7]"#),
         (r"list(cmsgpack.unpack('\207' .. ('\255'):rep(8)))", "[-1]"),
+        (r"list(cmsgpack.unpack('\255\208\128\209\128\0\210\128\0\0\0'))", "[-1,-128,-32768,-2147483648]"),
+        (r"list(cmsgpack.unpack('\204\128\205\128\0\206\128\0\0\0\202\63\0\0\0'))", "[128,32768,2147483648,0.5]"),
+        (r"list(cmsgpack.unpack('\217\1a\218\0\1b\219\0\0\0\1c'))", r#"["a","b","c"]"#),
+        (r"list(cmsgpack.unpack('\220\0\1\195\221\0\0\0\1\2\223\0\0\0\1\161a\3'))", r#"[[true],[2],{"a":3}]"#),
         (r"list(cmsgpack.unpack_one('\7\8', 1))", "[-1,8]"),
         (r"list(cmsgpack.unpack_limit('\7\8\9', 2))", "[2,7,8]"),
         ("cmsgpack.unpack_one('a', 2)", "Start offset 2 greater than input length 1."),
@@ -112,6 +116,11 @@ fn msgpack_matches_redis() {
         (r"cmsgpack.unpack('\212\0\0')", "Bad data format in input."),
         (r"cmsgpack.unpack('\129\192\1')", "table index is nil"),
     ]);
+}
+
+#[test]
+fn msgpack_binaries_are_strings() {
+    check(&[(r"list(cmsgpack.unpack('\196\1a\197\0\1b\198\0\0\0\1c'))", r#"["a","b","c"]"#)]);
 }
 
 #[test]

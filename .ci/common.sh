@@ -31,6 +31,9 @@ for crate in engine replication server tests; do
     second_tier+=(--config "profile.release.package.skink-$crate.opt-level=1")
     second_tier+=(--config "profile.release.package.skink-$crate.codegen-units=1")
 done
+# Only Luau is built a second time, with its assertions: see .cargo/config.toml.
+second_tier+=(--config profile.release.package.luau0-src.debug-assertions=true)
+second_tier+=(--config profile.release.package.mlua-sys.opt-level=1)
 
 # Runs the tests that match the filter $1, also those marked `ignore`. Each core gets two tests, because one of them is
 # a simulator with low priority: see the groups in .config/nextest.toml.

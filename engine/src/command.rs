@@ -44,16 +44,18 @@ mod tests;
 pub use description::demand::{Demand, Growth};
 pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
 pub use encoding::shared::{bytes as shared_bytes, share};
-pub use evaluation::apply::Apply;
+pub(crate) use evaluation::apply::Prepared;
+pub use evaluation::apply::{Apply, Drafted};
 pub use evaluation::budget::Limit;
 pub use evaluation::local_read::ReadTime;
 pub(crate) use evaluation::local_read::read_local;
 pub use evaluation::pending::PendingWrite;
+pub(crate) use evaluation::run::{Added, Run, RunOutput};
 pub(crate) use evaluation::stepwise::Stepwise;
-pub use evaluation::transaction::{Drafted, Guard, Precondition, Transaction};
+pub use evaluation::transaction::{Guard, Precondition, Transaction};
 pub use evaluation::view::{Stored, View, Walk};
 pub use evaluation::{Context, Effect, Effects, Outcome, evaluate};
-pub(crate) use evaluation::{evaluate_locally, evaluate_on_trees, evaluate_with_work};
+pub(crate) use evaluation::{evaluate_locally, evaluate_with_work};
 pub use family::bitmap::BitmapCommand;
 pub use family::database::{DatabaseCommand, Flush};
 pub use family::delivery::DeliveryCommand;
@@ -85,7 +87,7 @@ pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, HIGHEST_MAX_VALUE_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
     MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
 };
-pub(crate) use tree::{CheckError, OpenTrees, check_collection};
+pub(crate) use tree::{CheckError, OpenTrees, ResidentTrees, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub(crate) use version::AtomicVersion;
 pub use version::{

@@ -13,6 +13,7 @@
 mod backup_backed;
 mod check;
 mod compaction;
+pub(crate) mod deferred;
 mod delta;
 mod file;
 mod image;
@@ -54,10 +55,12 @@ pub(crate) use salvage::{Remains, SegmentSalvage, Subject};
 pub use salvage::{Unnamed, Verdict};
 pub use totals::{SpaceCount, SpaceCounts, Totals};
 
-use crate::command::Access;
+use crate::command::{Access, Stored};
 use crate::env::map::Needed;
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyHash, SegmentId, Space, record_len};
+use crate::position::Revision;
+use deferred::Deferred;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -96,6 +99,8 @@ impl fmt::Display for SegmentCut {
 /// State protected by the segment lock.
 struct State {
     phase: Phase,
+    /// Versions that are newer than those in the file. There are none while the segment is waiting.
+    deferred: Deferred,
     /// Earlier generations that a pinned cut still reads.
     retired: Vec<Installed>,
 }
@@ -132,7 +137,8 @@ pub(crate) struct Segment {
     /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
-    /// Bytes of records written since startup, by appending or in place.
+    deferred_len: AtomicU64,
+    /// See [`Segment::written`].
     written: AtomicU64,
     /// Number of times range reads have skipped a tombstone of the current generation.
     tombstones_passed: AtomicU64,
@@ -158,12 +164,13 @@ impl Segment {
             trees: AtomicU32::default(),
             frozen: AtomicU64::new(cut.length),
             unwritten: AtomicU64::default(),
+            deferred_len: AtomicU64::default(),
             written: AtomicU64::default(),
             tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
             installation_us: AtomicU64::default(),
             is_held_up: AtomicBool::default(),
-            state: Mutex::new(State { phase: Phase::Waiting(cut), retired: Vec::new() }),
+            state: Mutex::new(State { phase: Phase::Waiting(cut), deferred: Deferred::default(), retired: Vec::new() }),
         };
         segment.publish(&cut);
         segment
@@ -268,7 +275,13 @@ impl Segment {
         self.unwritten.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of records written since startup, by appending or in place. Compaction does not count.
+    /// Returns the bytes of the [deferred] versions. If it is 0, the other counters include every write.
+    pub fn deferred_len(&self) -> u64 {
+        self.deferred_len.load(Ordering::Acquire)
+    }
+
+    /// Returns the bytes of records written since startup, by appending or in place. A deferred version counts at once,
+    /// and a successor that replaces it in memory counts only what it adds. Compaction does not count.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
@@ -399,6 +412,8 @@ impl Held<'_> {
     /// otherwise it is returned, and the caller should drop it with no lock held.
     pub fn wait_at(&mut self, cut: SegmentCut, keep_old: bool) -> Option<Box<Installed>> {
         let old = std::mem::replace(&mut self.state.phase, Phase::Waiting(cut));
+        self.state.deferred = Deferred::default();
+        self.segment.deferred_len.store(0, Ordering::Release);
         self.segment.is_installed.store(false, Ordering::Release);
         self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         self.segment.unwritten.store(0, Ordering::Relaxed);
@@ -454,18 +469,50 @@ impl Guard<'_> {
         }
     }
 
-    /// Writes a version into space that was [reserved](Installed::reserve) earlier.
+    /// Returns a key's current version.
+    #[inline]
+    pub fn stored(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        match self.deferred(hash, key) {
+            None => self.installed().stored(hash, key),
+            deferred => Ok(deferred),
+        }
+    }
+
+    /// Returns the revision of a key's newest version, which may be a tombstone.
+    pub fn revision(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Revision>, Fault> {
+        match self.deferred(hash, key) {
+            Some(deferred) => Ok(Some(deferred.revision)),
+            None => Ok(self.installed().newest(hash, key)?.map(|record| record.head.revision)),
+        }
+    }
+
+    /// Reserves `len` bytes for records, in addition to those for the deferred versions (S4, W2).
+    ///
+    /// # Errors
+    /// The disk is full; the segment is then unchanged.
+    #[inline]
+    pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
+        let len = len + self.state.deferred.len();
+        let Phase::Installed(installed) = &mut self.state.phase else {
+            unreachable!("a guard is of an installed segment")
+        };
+        // Only the creation of the file changes a counter.
+        self.is_changed |= installed.length() == 0;
+        installed.reserve(len)
+    }
+
+    /// Writes a version into space that was [reserved](Guard::reserve) earlier.
     ///
     /// # Errors
     /// The replaced version is corrupt.
     #[inline]
     pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>) -> Result<(), Fault> {
         let (frozen, len) = (self.frozen(), record_len(key.name.len(), content.value.map_or(0, <[u8]>::len)));
-        // The lock excludes other writers, so this needs no atomic addition.
-        self.segment.written.store(self.segment.written() + len, Ordering::Relaxed);
+        self.count_written(len);
         let (segment, installed) = (self.segment, self.installed_mut());
         installed.append(hash, key, content, frozen)?;
         segment.spaces[key.space.index()].store(installed.count(key.space).to_bits(), Ordering::Release);
+        self.state.deferred.remove(hash, key);
         Ok(())
     }
 
@@ -508,6 +555,8 @@ impl Drop for Guard<'_> {
             let installed = self.installed();
             self.segment.publish_sums(installed.length(), &installed.totals);
             self.segment.unwritten.store(installed.length() - installed.given(), Ordering::Relaxed);
+            // This comes last, because a cut that finds it 0 reads the other counters without the lock.
+            self.segment.deferred_len.store(self.state.deferred.len(), Ordering::Release);
         }
     }
 }

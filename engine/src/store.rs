@@ -7,7 +7,6 @@ mod changes;
 mod deliveries;
 mod execute;
 mod generations;
-mod group;
 mod handoff;
 mod layout;
 mod long_nodes;
@@ -18,6 +17,7 @@ mod prefetch;
 mod range;
 mod snapshot;
 mod view;
+mod write_back;
 
 pub use changes::ChangeFeed;
 pub use deliveries::OpenDelivery;
@@ -30,9 +30,10 @@ pub(crate) use snapshot::view_of;
 pub(crate) use view::scan;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
-use crate::command::{AtomicSettings, EventClass, Settings};
+use crate::command::{AtomicSettings, EventClass, ResidentTrees, Settings};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
+use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space};
 use crate::position::Instance;
@@ -48,6 +49,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use write_back::DeferralLimit;
 
 /// The most expired keys that wait for a prompt sweep. Further ones are left to the regular one.
 const MAX_EXPIRED_READS: usize = 16_384;
@@ -57,6 +59,8 @@ pub struct Store {
     data: Arc<OpenDirectory>,
     place: Place,
     segments: Vec<Segment>,
+    deferral_limit: DeferralLimit,
+    resident_trees: ResidentTrees,
     layout: Layout,
     pins: Pins,
     long_nodes: LongNodes,
@@ -96,6 +100,8 @@ impl Store {
         let cuts = manifest.segments.iter().enumerate();
         Store {
             data,
+            deferral_limit: DeferralLimit::new(manifest.segments.len()),
+            resident_trees: ResidentTrees::new(place.seed, MemoryBudget::of_process()),
             place,
             segments: cuts.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
             layout: Layout::new(next_generation),
@@ -206,6 +212,7 @@ impl Store {
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
     pub fn note_state_replaced(&self, instance: Instance) {
         self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
+        self.resident_trees.clear();
         self.changes.record_all();
     }
 
@@ -298,7 +305,13 @@ impl Store {
         self.segments.iter().map(Segment::live_bytes).sum()
     }
 
-    /// Returns the current generation, length and totals of each segment.
+    /// Returns an estimate of the bytes of memory that the decoded collections take.
+    #[cfg(test)]
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.resident_trees.memory() as u64
+    }
+
+    /// Returns the current generation, length and totals of each segment's file, without its deferred versions.
     pub fn segment_cuts(&self) -> Vec<SegmentCut> {
         self.segments.iter().map(Segment::cut).collect()
     }
@@ -380,6 +393,7 @@ impl Store {
         self.set_settings(settings_of(manifest));
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held));
+        self.resident_trees.clear();
         self.changes.record_all();
         // Unmap the old files without holding the locks.
         drop(old_generations);

@@ -114,8 +114,11 @@ impl Turns<'_> {
 }
 
 impl Checkpoints {
-    /// Takes a cut by reading one length per segment, without locking any segment. No command may be in flight.
-    /// `ordering` is opaque consensus state to store with the checkpoint.
+    /// Takes a cut: writes back the deferred versions, and reads one length per segment. Locks only the segments that
+    /// defer something. No command may be in flight. `ordering` is opaque consensus state to store with the checkpoint.
+    ///
+    /// # Errors
+    /// Fails if the write-back finds corruption. The caller must not write to the engine again.
     ///
     /// # Panics
     /// Panics if `ordering` is longer than [`MAX_ORDERING_LEN`], which would make the checkpoint unreadable.
@@ -126,11 +129,12 @@ impl Checkpoints {
         log_position: LogPosition,
         proxies: Vec<ProxyPosition>,
         ordering: Vec<u8>,
-    ) -> Cut {
+    ) -> Result<Cut, Fault> {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
+        self.store.write_back_for_cut()?;
         let (segments, replaced) = self.store.generations().cut(instance);
         let settings = self.store.settings();
-        Cut { instance, time_ms, settings, log_position, proxies, ordering, segments, is_shared: false, replaced }
+        Ok(Cut { instance, time_ms, settings, log_position, proxies, ordering, segments, is_shared: false, replaced })
     }
 
     /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.

@@ -16,9 +16,10 @@ pub(super) mod view;
 
 // Several commands as one.
 pub(super) mod apply;
-mod overlay;
+pub(super) mod run;
 pub(super) mod stepwise;
 pub(super) mod transaction;
+mod write_set;
 
 // Reads outside the replicated log.
 pub(super) mod local_read;
@@ -114,26 +115,23 @@ pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<
 /// Like [`evaluate_with_work`], but if this replica is short of memory, the command has no effect and fails with
 /// [`CommandError::OutOfMemory`]. An ordered write must then be evaluated again (E2).
 #[inline]
-pub(crate) fn evaluate_locally(command: &Command, view: &dyn View, context: Context) -> Result<(Outcome, u64), Fault> {
+pub(crate) fn evaluate_locally(
+    command: &Command,
+    view: &dyn View,
+    context: Context,
+    trees: Option<&mut OpenTrees>,
+) -> Result<(Outcome, u64), Fault> {
     let mut budget = Budget::local(context.max_value_len);
-    let outcome = evaluate_within(command, view, context, &mut budget, None)?;
+    let outcome = evaluate_within(command, view, context, &mut budget, trees)?;
     if let Some(error) = budget.out_of_memory {
         return Ok((Outcome::without_effect(Reply::Failed(CommandError::OutOfMemory(error))), 0));
     }
     Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
 }
 
-/// Like [`evaluate`], but also returns the units of [work](Limit::Work) done.
+/// Like [`evaluate`], but also returns the units of [work](Limit::Work) done. `trees` are those that earlier commands on
+/// this state have left open.
 pub(crate) fn evaluate_with_work(
-    command: &Command,
-    view: &dyn View,
-    context: Context,
-) -> Result<(Outcome, u64), Fault> {
-    evaluate_on_trees(command, view, context, None)
-}
-
-/// Like [`evaluate_with_work`], with the trees that earlier commands on this view have left open.
-pub(crate) fn evaluate_on_trees(
     command: &Command,
     view: &dyn View,
     context: Context,
@@ -398,8 +396,19 @@ impl<'a> Evaluation<'a> {
         if self.settings.notifications.are_on() && key.space.is_database() {
             self.notify_replaced(key.as_key(), value.is_some())?;
         }
+        self.pay_for_record(key.name.len() + value.map_or(0, Bytes::len))
+    }
+
+    /// Pays for changing a record whose name and value have `len` bytes.
+    #[inline]
+    pub(super) fn pay_for_record(&mut self, len: usize) -> Evaluated<()> {
         self.spend(Limit::Effects, 1)?;
-        self.spend(Limit::WrittenBytes, (key.name.len() + value.map_or(0, Bytes::len)) as u64)
+        self.spend(Limit::WrittenBytes, len as u64)
+    }
+
+    /// Returns the first revision of the [run] that this command is part of, if there is one.
+    pub(super) fn pending_since(&self) -> Option<Revision> {
+        self.trees.as_ref()?.pending_since
     }
 
     pub(super) fn publish(&mut self, message: Publish) {

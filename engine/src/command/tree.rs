@@ -21,6 +21,7 @@ mod node;
 mod open;
 mod orphan;
 mod records;
+mod resident;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub(crate) use open::OpenTrees;
 pub use orphan::OrphanPart;
 pub(super) use orphan::reap;
 pub use records::{Head, NodeId, TreeId, max_record_value_len};
+pub(crate) use resident::ResidentTrees;
 
 use super::evaluation::missing::add_missing;
 use super::evaluation::{Evaluated, Evaluation, Stop};
@@ -38,7 +40,7 @@ use crate::key::{Key, KeyBuf, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
 use node::{Edges, Node, Place};
-use records::{Nodes, malformed};
+use records::{Nodes, Saving, malformed};
 use std::ops::Range;
 
 /// The work of searching one node that is in memory, and of adding an entry at either end without a search.
@@ -56,7 +58,10 @@ const LONG_REMOVAL: u64 = 1024;
 const READ_AHEAD_FACTOR: u64 = 8;
 const READ_AHEAD_LEN: u64 = 32 << 10;
 
-/// One command's working copy of a collection. A command must open a key only once if it changes it.
+/// A byte that is written may add this many to a tree in memory: buffers double, and a split leaves them half empty.
+const GROWTH_FACTOR: usize = 4;
+
+/// A decoded collection, which one command has to itself. A command must open a key only once if it changes it.
 ///
 /// All methods charge their work to the command, and fail if that exceeds a limit or if a node cannot be read. Either
 /// all keys of a tree are distinct and in ascending order, or all are empty, as in a list.
@@ -82,6 +87,7 @@ impl Tree {
             return Tree::decode(cx, name, stored);
         };
         tree.nodes.opening += 1;
+        tree.expires_at_ms = stored.expires_at_ms;
         cx.spend(Limit::Work, tree.root.work())?;
         Ok(tree)
     }
@@ -96,7 +102,8 @@ impl Tree {
 
     fn empty(cx: &Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Tree {
         Tree {
-            owner: KeyBuf::new(cx.database, name.clone()),
+            // The name may be part of a long request, which a resident tree must not keep alive.
+            owner: Key::new(cx.database, name).to_buf(),
             value_type,
             expires_at_ms: 0,
             revision: None,
@@ -113,6 +120,8 @@ impl Tree {
         let root = Node::decode(head.root).filter(|(root, _)| root.is_leaf() == head.tree.is_none());
         let (root, len) = root.ok_or_else(|| malformed(name))?;
         cx.spend(Limit::Work, root.work())?;
+        let nodes = Nodes::of(&head);
+        nodes.add_memory(root.memory());
         Ok(Tree {
             expires_at_ms: stored.expires_at_ms,
             revision: Some(stored.revision),
@@ -120,7 +129,7 @@ impl Tree {
             len,
             data_len: head.data_len,
             root,
-            nodes: Nodes::of(&head),
+            nodes,
             ..Tree::empty(cx, name, stored.value_type)
         })
     }
@@ -172,6 +181,16 @@ impl Tree {
     /// Makes saving rewrite the head, which `WATCH` notices, even if nothing changes.
     pub(super) fn touch(&mut self) {
         self.root.is_changed = true;
+    }
+
+    /// Returns an estimate of the bytes that it takes in memory.
+    fn memory(&self) -> usize {
+        size_of::<Tree>() + self.owner.name.len() + self.metadata.len() + self.nodes.memory()
+    }
+
+    /// Frees the leaves of a tree that has been saved. The branches are a small part, and every command needs them.
+    fn evict_leaves(&mut self) {
+        self.nodes.set_memory(self.root.evict_leaves());
     }
 
     /// Returns the fault for an entry or metadata that the collection's type cannot decode.
@@ -265,6 +284,7 @@ impl Tree {
         }
         let replaced_len = self.root.write(cx, &self.nodes, place, (key, value), Edges::BOTH)?;
         self.root.grow(cx);
+        self.nodes.add_memory(GROWTH_FACTOR * (len + 4));
         self.len += u64::from(replaced_len.is_none());
         self.data_len = self.data_len.saturating_add_signed(len as i64 - replaced_len.unwrap_or(0) as i64);
         Ok(replaced_len.is_none())
@@ -336,10 +356,18 @@ impl Tree {
         if self.len == 0 && self.value_type != ValueType::Stream {
             return if self.exists() { cx.delete_record(self.owner) } else { Ok(()) };
         }
-        self.root.save_children(cx, &mut self.nodes, &self.owner, stays_open)?;
+        let saving = match (stays_open, cx.pending_since()) {
+            (false, _) => Saving::Free,
+            (true, None) => Saving::Keep,
+            (true, Some(_)) => Saving::Pending,
+        };
+        self.root.save_children(cx, &mut self.nodes, &self.owner, saving)?;
         let head = self.nodes.encode_head(elements, self.data_len, &self.metadata, &self.root);
         cx.put_record(self.owner.clone(), self.value_type, head, self.expires_at_ms)?;
         if stays_open && let Some(trees) = &mut cx.trees {
+            if saving == Saving::Pending {
+                trees.pending_tree = trees.pending_tree.or(self.nodes.tree());
+            }
             self.root.is_changed = false;
             self.revision = Some(cx.context.revision);
             trees.keep(self);

@@ -368,8 +368,13 @@ fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     let engine = Arc::new(engine);
     let (time_ms, proxies) = rewrite(&engine, None)?;
     engine.checkpoints().images().refresh_images(UNINDEXED_TAIL)?;
-    let cut =
-        engine.checkpoints().cut(opened.manifest.instance, time_ms, opened.manifest.log_position, proxies, Vec::new());
+    let cut = engine.checkpoints().cut(
+        opened.manifest.instance,
+        time_ms,
+        opened.manifest.log_position,
+        proxies,
+        Vec::new(),
+    )?;
     engine.checkpoint(&cut, true)?;
     Ok(engine.checkpoints().newest_checkpoint()?.manifest().clone())
 }

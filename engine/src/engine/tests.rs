@@ -7,7 +7,6 @@ mod compaction;
 mod corruption;
 mod deliveries;
 mod full_disk;
-mod groups;
 mod handoff;
 mod hard_links;
 mod images;
@@ -21,6 +20,7 @@ mod scrub;
 mod syncs;
 mod threads;
 mod write_cost;
+mod write_path;
 
 use super::{Engine, EngineOptions, Identity, Version};
 use crate::command::{
@@ -117,8 +117,10 @@ fn directory_opens_after_flush_exhausts_generations() {
         let refusal =
             engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(4)).unwrap_err().to_string();
         assert!(refusal.contains("has run out of file generation numbers"), "{refusal}");
-        let cut =
-            engine.checkpoints().cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        let cut = engine
+            .checkpoints()
+            .cut(Instance::new(3).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+            .unwrap();
         engine.checkpoint(&cut, true).unwrap();
     }
     assert_eq!(get(&open().0, "key"), Some(b"value".to_vec()));
@@ -138,8 +140,10 @@ fn checkpoint_restores_state() {
             put(&engine, 3001 + number, &expected[number as usize], "again");
         }
         while engine.maintenance().maintain(&|_| ()).unwrap() {}
-        let cut =
-            engine.checkpoints().cut(Instance::new(4500).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        let cut = engine
+            .checkpoints()
+            .cut(Instance::new(4500).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+            .unwrap();
         engine.checkpoint(&cut, true).unwrap();
         put(&engine, 4501, "lost", "not in the checkpoint, and not in a log");
     }
@@ -361,7 +365,10 @@ fn flushed_files_are_removed_unless_cut_needs_them() {
     let engine = Arc::new(engine);
     let fill = |first: u64| (first..first + 99).for_each(|number| put(&engine, number, &format!("k{number}"), "v"));
     fill(1);
-    let cut = engine.checkpoints().cut(Instance::new(99).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine
+        .checkpoints()
+        .cut(Instance::new(99).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+        .unwrap();
     for round in 1..=10 {
         engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(100 * round)).unwrap();
         fill(100 * round + 1);
@@ -394,7 +401,10 @@ fn uninstalled_segments_need_no_maintenance() {
     put(&engine, 1, "k", "v");
     engine
         .checkpoint(
-            &engine.checkpoints().cut(Instance::new(1).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new()),
+            &engine
+                .checkpoints()
+                .cut(Instance::new(1).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+                .unwrap(),
             true,
         )
         .unwrap();
@@ -405,7 +415,10 @@ fn uninstalled_segments_need_no_maintenance() {
     engine.store().scrub(0).unwrap();
     engine
         .checkpoint(
-            &engine.checkpoints().cut(Instance::new(2).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new()),
+            &engine
+                .checkpoints()
+                .cut(Instance::new(2).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+                .unwrap(),
             true,
         )
         .unwrap();
@@ -438,13 +451,10 @@ fn checkpoint_preserves_ordering_state() {
     let root = folder.path().join("data");
     let (engine, opened) = Engine::open(Environment::real(), &root, options()).unwrap();
     assert!(opened.manifest.ordering.is_empty());
-    let cut = engine.checkpoints().cut(
-        Instance::new(1).unwrap(),
-        1_000,
-        opened.writer.end(),
-        Vec::new(),
-        b"promise".to_vec(),
-    );
+    let cut = engine
+        .checkpoints()
+        .cut(Instance::new(1).unwrap(), 1_000, opened.writer.end(), Vec::new(), b"promise".to_vec())
+        .unwrap();
     engine.checkpoint(&cut, false).unwrap();
     drop((engine, opened));
     let (_, opened) = Engine::open(Environment::real(), &root, options()).unwrap();

@@ -148,6 +148,10 @@ pub(crate) fn compact(
                 let what = format!("S3: records add up to {}, but the totals are {}", new.totals, old.totals);
                 return Err(file.damaged(tail, &what));
             }
+            // The deferred versions stay, and will be written to the new file (W2).
+            if let len @ 1.. = guard.state.deferred.len() {
+                new.reserve(len)?;
+            }
             // Lock order: segment lock first, because a flush holds all segment locks when it takes `layout`. Dropping
             // the guard publishes the segment's counters, so it must be dropped before `no_cut`.
             let no_cut = layout.lock();

@@ -251,7 +251,7 @@ impl Installed {
         Ok(offsets)
     }
 
-    /// Returns a key's current version.
+    /// Returns a key's newest version in the file.
     #[inline]
     pub fn stored(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         self.stored_unless(hash, key, |_| false)

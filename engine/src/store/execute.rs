@@ -1,12 +1,15 @@
 //! Command execution: lock the segments, evaluate the command, reserve space, apply the effects.
+//!
+//! A command on strings holds the locks of its segments throughout. Any other is evaluated without locks, or has been
+//! [prepared](Prepared) by a draft, and then [commits](Store::commit) its write set.
 
 use super::Store;
-use super::snapshot::with_nodes;
+use super::snapshot::{view_of, with_nodes};
 use super::view::Locked;
 use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{
-    CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, Outcome, ReadTime, Size, Stored, View,
-    evaluate, evaluate_locally, read_local,
+    Added, CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, OpenTrees, Outcome, Prepared,
+    ReadTime, Run, RunOutput, Size, Stored, View, evaluate, evaluate_locally, read_local,
 };
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, Space, ValueType, record_len};
@@ -36,23 +39,28 @@ impl Store {
             self.set_settings(settings);
             return Ok(Reply::Written(context.revision));
         }
-        if let Action::Apply(apply) = &command.action {
-            if let Some(reply) = apply.refusal(context) {
-                return Ok(reply);
-            }
-            self.commit(&apply.effects, |_| context.revision, apply.work())?;
-            self.publish(apply.messages.clone(), context.revision);
-            return Ok(Reply::Written(context.revision));
-        }
-        if let Some((outcome, work)) = command.drafted(context).filter(|_| self.is_in_order(context.revision)) {
-            debug_assert_eq!(
-                with_nodes(self, command, |view| evaluate_with_work(command, view, context))?,
-                Some((outcome.clone(), work)),
+        if let Some(Prepared { reply, effects, messages, work }) =
+            command.prepared(context, || self.is_in_order(context.revision))
+        {
+            debug_assert!(
+                !command.is_transaction()
+                    || with_nodes(self, command, |view| evaluate_with_work(command, view, context, None))?
+                        == Some((
+                            Outcome { reply: reply.clone(), effects: effects.into(), messages: messages.into() },
+                            work
+                        )),
                 "L2: a transaction has the outcome that it had on its draft"
             );
-            self.commit(&outcome.effects, |_| context.revision, if command.reaches_nodes() { work } else { 0 })?;
-            self.publish(outcome.messages.clone(), context.revision);
-            return Ok(outcome.reply.clone());
+            let work = if command.is_transaction() && !command.reaches_nodes() { 0 } else { work };
+            self.commit(effects, |_| context.revision, work)?;
+            self.publish(messages.to_vec(), context.revision);
+            return Ok(reply);
+        }
+        // Evaluating the refusal would lock and install all segments.
+        if let Action::Apply(apply) = &command.action
+            && let Some(reply) = apply.refusal(context)
+        {
+            return Ok(reply);
         }
         let result = self.evaluate_and_apply(command, context, evaluate_locally);
         if matches!(result, Ok(Reply::Failed(CommandError::OutOfMemory(_)))) && !command.is_read_only() {
@@ -63,12 +71,57 @@ impl Store {
         result
     }
 
+    /// Executes the first of these consecutive commands as a run, if at least two are on the same collection alone, and
+    /// returns their replies. The outcome is that of [`Store::execute`], but each changed record is encoded only once.
+    /// The next command must then execute alone. Nothing that conflicts with any of the commands may run meanwhile.
+    ///
+    /// `measure` is called with a command's position, and its result is held while that command is evaluated.
+    ///
+    /// # Errors
+    /// Those of [`Store::execute`]. On a full disk, none of the commands has an effect.
+    pub fn execute_run<'c, T>(
+        &self,
+        commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
+        measure: impl Fn(usize) -> T,
+    ) -> Result<Vec<Reply>, Fault> {
+        let mut rest = commands.clone();
+        let Some((first, context)) = rest.next() else { return Ok(Vec::new()) };
+        let Some(key) = first.run_key() else { return Ok(Vec::new()) };
+        if rest.next().is_none_or(|(second, _)| second.run_key() != Some(key)) {
+            return Ok(Vec::new());
+        }
+        let (base, mut max_len) = (view_of(self, first), usize::MAX);
+        let run = 'attempt: loop {
+            let mut run = Run::new(self.resident_trees.take(first), context.revision);
+            for (command, context) in commands.clone().take(max_len).take_while(|(it, _)| it.run_key() == Some(key)) {
+                let _measurement = measure(run.len());
+                match run.add(command, &base, context) {
+                    Added::Yes => {}
+                    Added::Last | Added::No => break,
+                    Added::Spoiled => {
+                        max_len = run.len();
+                        continue 'attempt;
+                    }
+                }
+            }
+            break run;
+        };
+        drop(base);
+        let Some((RunOutput { replies, effects, revisions, messages, work }, trees)) = run.finish() else {
+            return Ok(Vec::new());
+        };
+        self.commit(&effects, |at| revisions[at], work)?;
+        messages.into_iter().for_each(|(messages, revision)| self.publish(messages, revision));
+        self.resident_trees.keep(trees);
+        Ok(replies)
+    }
+
     #[inline]
     fn evaluate_and_apply(
         &self,
         command: &Command,
         context: Context,
-        evaluate: impl Fn(&Command, &dyn View, Context) -> Result<(Outcome, u64), Fault>,
+        evaluate: impl Fn(&Command, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
         let reaches_nodes = command.reaches_nodes();
         if !reaches_nodes {
@@ -78,11 +131,16 @@ impl Store {
                 result => return result,
             }
         }
-        let outcome = with_nodes(self, command, |view| evaluate(command, view, context))?;
-        let (Outcome { reply, effects, messages }, work) =
-            outcome.expect("E1: no conflicting command runs at the same time");
+        let evaluated = self.with_trees(command, |view, trees| evaluate(command, view, context, Some(trees)))?;
+        let ((Outcome { reply, effects, messages }, work), mut trees) =
+            evaluated.expect("E1: no conflicting command runs at the same time");
         self.commit(&effects, |_| context.revision, if reaches_nodes { work } else { 0 })?;
         self.publish(messages, context.revision);
+        if effects.is_empty() {
+            // A transaction may have saved trees before it was rolled back.
+            trees.close_saved_at(context.revision);
+        }
+        self.resident_trees.keep(trees);
         Ok(reply)
     }
 
@@ -93,10 +151,10 @@ impl Store {
         &self,
         command: &Command,
         context: Context,
-        evaluate: impl Fn(&Command, &dyn View, Context) -> Result<(Outcome, u64), Fault>,
+        evaluate: impl Fn(&Command, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
         let mut locked = self.lock_for(command)?;
-        let (mut outcome, _) = evaluate(command, &locked, context)?;
+        let (mut outcome, _) = evaluate(command, &locked, context, None)?;
         if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && command.is_blind() {
             outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
         }
@@ -121,16 +179,29 @@ impl Store {
         Ok(outcome.reply)
     }
 
+    /// Like [`with_nodes`], with the command's resident trees. Also returns the trees that the last attempt leaves open.
+    #[inline]
+    fn with_trees<T>(
+        &self,
+        command: &Command,
+        evaluate: impl Fn(&dyn View, &mut OpenTrees) -> Result<T, Fault>,
+    ) -> Result<Option<(T, OpenTrees)>, Fault> {
+        with_nodes(self, command, |view| {
+            let mut trees = self.resident_trees.take(command);
+            Ok((evaluate(view, &mut trees)?, trees))
+        })
+    }
+
     /// Passes the messages of a command that has taken effect to the outbox.
     #[inline]
-    pub(super) fn publish(&self, messages: Vec<Message>, revision: Revision) {
+    fn publish(&self, messages: Vec<Message>, revision: Revision) {
         if !messages.is_empty() {
             self.outbox.lock().record(messages, revision);
         }
     }
 
     /// Returns whether the state is complete, and nothing from this revision's instance on has executed out of order.
-    pub(super) fn is_in_order(&self, revision: Revision) -> bool {
+    fn is_in_order(&self, revision: Revision) -> bool {
         revision.instance().get() > self.ahead.load(Ordering::Relaxed) && !self.is_adopting()
     }
 
@@ -147,7 +218,7 @@ impl Store {
     pub fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
         let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
-        let (outcome, _) = with_nodes(self, command, |view| evaluate_locally(command, view, context)).ok()??;
+        let (outcome, _) = with_nodes(self, command, |view| evaluate_locally(command, view, context, None)).ok()??;
         let is_complete = !matches!(outcome.reply, Reply::Failed(CommandError::OutOfMemory(_)));
         is_complete.then(|| outcome.effects.iter().map(effect_len).sum())
     }
@@ -171,15 +242,19 @@ impl Store {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        let read = |view: &dyn View| read_local(command, view, time, self.data.format.shape.max_value_len as usize);
+        let max_value_len = self.data.format.shape.max_value_len as usize;
         if !command.reaches_nodes() {
-            match read(&self.lock_for(command)?) {
+            match read_local(command, &self.lock_for(command)?, time, max_value_len, None) {
                 // It has found a chunked string.
                 Err(Fault::Missing(_)) => {}
                 result => return result,
             }
         }
-        with_nodes(self, command, read).map(Option::flatten)
+        let read =
+            self.with_trees(command, |view, trees| read_local(command, view, time, max_value_len, Some(trees)))?;
+        let Some((reply, trees)) = read else { return Ok(None) };
+        self.resident_trees.keep(trees);
+        Ok(reply)
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
@@ -196,7 +271,7 @@ impl Store {
     pub fn read<T>(&self, key: Key<'_>, now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
-        let stored = guard.installed().stored(hash, key)?;
+        let stored = guard.stored(hash, key)?;
         let visible = stored.filter(|stored| stored.is_visible_at(now_ms));
         if stored.is_some() && visible.is_none() {
             self.note_expired(key);
@@ -222,11 +297,14 @@ impl Store {
             let value_len = self.data.format.shape.max_value_len as usize;
             return Size { value_len, unseen_len: MAX_WRITTEN_LEN as u64, ..Size::default() };
         };
-        let stored =
-            guard.installed().newest(hash, key).ok().flatten().and_then(|record| match record.head.value_type {
-                ValueType::String => record.stored_unverified(),
-                _ => record.stored().ok()?,
-            });
+        let stored = guard.deferred(hash, key).or_else(|| {
+            let record = guard.installed().newest(hash, key).ok()??;
+            if record.head.value_type == ValueType::String {
+                record.stored_unverified()
+            } else {
+                record.stored().ok()?
+            }
+        });
         let is_chunked = stored.is_some_and(|stored| stored.value_type == ValueType::ChunkedString);
         let size = Size { is_chunked, ..Size::of_string(stored.map_or(0, Stored::value_len)) };
         let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Stored::collection) else { return size };
@@ -238,7 +316,7 @@ impl Store {
     pub fn revision_of(&self, key: Key<'_>) -> Option<Revision> {
         let hash = self.hash(key);
         let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
-        Some(guard.installed().newest(hash, key).ok()??.head.revision)
+        guard.revision(hash, key).ok()?
     }
 
     pub(super) fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
@@ -263,13 +341,8 @@ impl Store {
         }
     }
 
-    /// Applies effects that were evaluated without locks, and counts their work on collections.
-    pub(super) fn commit(
-        &self,
-        effects: &[Effect],
-        revision_at: impl Fn(usize) -> Revision,
-        work: u64,
-    ) -> Result<(), Fault> {
+    /// Applies a write set that was computed without locks, and counts its work on collections.
+    fn commit(&self, effects: &[Effect], revision_at: impl Fn(usize) -> Revision, work: u64) -> Result<(), Fault> {
         if !effects.is_empty() {
             self.apply(&mut self.lock_for_effects(effects)?, effects, revision_at)?;
         }
@@ -296,6 +369,8 @@ impl Store {
         let (mut guards, needs_key_order) = (SmallVec::new(), self.needs_key_order(command));
         for index in 0..self.segments.len() {
             let mut guard = self.lock_segment(index)?;
+            // W3: a walk or a scan reads heads from the file.
+            guard.write_back_where(|space, _| space != Space::NODES)?;
             if needs_key_order {
                 guard.installed_mut().sort()?;
             }
@@ -341,16 +416,16 @@ impl Store {
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
                 let hash = locked.hash(key.as_key());
-                locked.guard_mut(hash).installed_mut().reserve(effect_len(one))?;
+                locked.guard_mut(hash).reserve(effect_len(one))?;
             }
             many => {
                 let sums = space_for(locked, many);
                 for (guard, sum) in locked.guards.iter_mut().zip(sums).filter(|(_, sum)| *sum > 0) {
-                    guard.installed_mut().reserve(sum)?;
+                    guard.reserve(sum)?;
                 }
             }
         }
-        let mut result = Ok(());
+        let (mut result, deferral_limit) = (Ok(()), self.deferral_limit.get());
         for (at, effect) in effects.iter().enumerate() {
             self.long_nodes.record(effect);
             let revision = revision_at(at);
@@ -364,7 +439,7 @@ impl Store {
             };
             let hash = locked.hash(key.as_key());
             // A key that cannot be written cannot be read either, so going on shows no reader a part of the command.
-            if let Err(fault) = locked.guard_mut(hash).append(hash, key.as_key(), &content) {
+            if let Err(fault) = locked.guard_mut(hash).write(hash, key.as_key(), &content, deferral_limit) {
                 result = result.and(Err(fault));
             }
             self.changes.record(key);
@@ -396,6 +471,7 @@ impl Store {
             let (old, length) = (guard.installed().generation(), guard.installed().length());
             let is_pinned = self.pins.need(guard.id().index(), old);
             let is_referenced = guard.frozen() > 0 && self.layout.may_be_referenced(old);
+            guard.discard_deferred();
             replaced.push(guard.replace(new, is_pinned));
             let (file, image) = (self.place.segment_path(guard.id(), old), self.place.image_path(guard.id(), old));
             if is_referenced {
@@ -418,8 +494,7 @@ fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> R
     for effect in effects {
         if let Effect::Put { key, .. } = &effect {
             let hash = locked.hash(key.as_key());
-            if locked.guard(hash).installed().newest(hash, key.as_key())?.is_some_and(|it| it.head.revision > revision)
-            {
+            if locked.guard(hash).revision(hash, key.as_key())? > Some(revision) {
                 continue;
             }
         }
@@ -428,7 +503,7 @@ fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> R
     Ok(left)
 }
 
-pub(super) fn effect_len(effect: &Effect) -> u64 {
+fn effect_len(effect: &Effect) -> u64 {
     match effect {
         Effect::Put { key, value, .. } => record_len(key.name.len(), value.len()),
         Effect::Delete { key } => record_len(key.name.len(), 0),

@@ -162,7 +162,10 @@ pub struct HandoffReceiver<'s> {
 
 impl HandoffReceiver<'_> {
     fn lock(&self, segment: SegmentId) -> Result<Guard<'_>, Fault> {
-        self.segments[segment.index()].lock(self.place)
+        let mut guard = self.segments[segment.index()].lock(self.place)?;
+        // W3: the receiver compares the revisions in the file.
+        guard.write_back_where(|_, _| true)?;
+        Ok(guard)
     }
 
     /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
@@ -177,7 +180,7 @@ impl HandoffReceiver<'_> {
         if newest.is_some_and(|record| record.head.revision >= version.revision) {
             return Ok(());
         }
-        guard.installed_mut().reserve(record_len(version.key.name.len(), version.value.len()))?;
+        guard.reserve(record_len(version.key.name.len(), version.value.len()))?;
         let content = Content {
             value: Some(version.value),
             value_type: version.value_type,
@@ -195,7 +198,7 @@ impl HandoffReceiver<'_> {
         for key in keys.iter().map(KeyBuf::as_key) {
             let hash = KeyHash::of(key, self.place.seed);
             let mut guard = self.lock(hash.segment(self.place.segments))?;
-            guard.installed_mut().reserve(record_len(key.name.len(), 0))?;
+            guard.reserve(record_len(key.name.len(), 0))?;
             guard.append(hash, key, &Content::tombstone(revision))?;
         }
         Ok(())

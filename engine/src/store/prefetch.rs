@@ -76,7 +76,7 @@ mod tests {
                 engine.store().execute(put, Context { revision, now_ms: 1, max_value_len: 100 }).unwrap();
             }
             engine.store().prefetch(puts.iter());
-            let cut = engine.checkpoints().cut(last, 1, opened.writer.end(), Vec::new(), Vec::new());
+            let cut = engine.checkpoints().cut(last, 1, opened.writer.end(), Vec::new(), Vec::new()).unwrap();
             engine.checkpoint(&cut, true).unwrap();
         }
         let (engine, _) = open();

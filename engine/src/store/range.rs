@@ -125,6 +125,8 @@ pub struct PinnedCut {
     is_long_lived: bool,
     /// Whether it was pinned during a hand-off, so that nodes may be missing.
     is_partial: bool,
+    /// The segments that cannot be read, because their write-back has failed.
+    corrupt: Vec<(SegmentId, Fault)>,
     /// The files that single keys have been read from.
     files: Vec<OnceLock<Option<SegmentFile>>>,
     /// The offsets of pinned versions that have been overwritten. Each page of a busy collection starts at the same
@@ -141,6 +143,7 @@ impl Drop for PinnedCut {
 
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
+        let corrupt = store.write_back();
         let (segments, files) =
             (store.generations().add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
         PinnedCut {
@@ -150,6 +153,7 @@ impl PinnedCut {
             segments,
             is_long_lived,
             is_partial: store.is_adopting(),
+            corrupt,
             files,
             remembered: Mutex::default(),
         }
@@ -191,7 +195,7 @@ impl PinnedCut {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_local(command, self, time, self.store.data.format.shape.max_value_len as usize)
+        read_local(command, self, time, self.store.data.format.shape.max_value_len as usize, None)
             .map_err(|fault| self.classify(fault))
     }
 
@@ -224,6 +228,13 @@ impl PinnedCut {
         segment: usize,
         f: impl FnOnce(&mut crate::segment::Installed) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
+        match self.corrupt.iter().find(|(id, _)| id.index() == segment) {
+            Some((_, Fault::Corrupt { path, offset, what })) => {
+                return Err(Fault::corrupt(path, *offset, what.clone()));
+            }
+            Some((_, fault)) => return Err(Fault::Refused(fault.to_string())),
+            None => {}
+        }
         let mut guard = self.store.lock_segment(segment)?;
         let generation = self.segments[segment].generation;
         match guard.generation_mut(generation) {

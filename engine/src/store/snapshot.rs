@@ -12,7 +12,7 @@
 use super::Store;
 use crate::command::{Command, Footprint, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
-use crate::key::{Key, Space};
+use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use crate::segment::SegmentFile;
 use smallvec::SmallVec;
@@ -21,13 +21,18 @@ use std::cell::{Cell, OnceCell};
 /// A read gives up when it has been overtaken this many times.
 const MAX_ATTEMPTS: usize = 3;
 
-/// The newest record of a key in the footprint. The handle keeps it from being updated in place.
+/// The newest version of a key in the footprint.
 struct Held<'c> {
     key: Key<'c>,
-    file: SegmentFile,
-    offset: u64,
     revision: Revision,
-    is_verified: Cell<bool>,
+    source: Source,
+}
+
+enum Source {
+    /// The handle keeps the record from being updated in place.
+    Record { file: SegmentFile, offset: u64, is_verified: Cell<bool> },
+    /// A copy of a deferred version.
+    Deferred { value_type: ValueType, value: Box<[u8]>, expires_at_ms: u64 },
 }
 
 struct Snapshot<'a> {
@@ -89,10 +94,15 @@ impl<'a> Snapshot<'a> {
         keys.dedup();
         for key in keys {
             let hash = store.hash(key);
-            let installed = locked.guard(hash).installed();
-            if let Some((record, file)) = installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?))) {
-                let (offset, revision) = (record.offset, record.head.revision);
-                records.push(Held { key, file, offset, revision, is_verified: Cell::new(false) });
+            let (guard, installed) = (locked.guard(hash), locked.guard(hash).installed());
+            if let Some(Stored { value_type, value, revision, expires_at_ms }) = guard.deferred(hash, key) {
+                let source = Source::Deferred { value_type, value: value.into(), expires_at_ms };
+                records.push(Held { key, revision, source });
+            } else if let Some((record, file)) =
+                installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?)))
+            {
+                let source = Source::Record { file, offset: record.offset, is_verified: Cell::new(false) };
+                records.push(Held { key, revision: record.head.revision, source });
             }
         }
         Ok(self.records.get_or_init(|| records))
@@ -115,10 +125,17 @@ impl View for Snapshot<'_> {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         let records = self.records()?;
         let Ok(index) = records.binary_search_by_key(&key, |held| held.key) else { return Ok(None) };
-        let Held { file, offset, is_verified, .. } = &records[index];
-        let record = file.record(*offset)?;
-        // A failed check aborts the command.
-        if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
+        let Held { revision, ref source, .. } = records[index];
+        match *source {
+            Source::Deferred { value_type, ref value, expires_at_ms } => {
+                Ok(Some(Stored { value_type, value, revision, expires_at_ms }))
+            }
+            Source::Record { ref file, offset, ref is_verified } => {
+                let record = file.record(offset)?;
+                // A failed check aborts the command.
+                if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
+            }
+        }
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {

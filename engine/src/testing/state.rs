@@ -107,7 +107,7 @@ impl MapState {
 
     /// Like [`MapState::execute`], but also returns the units of [work](crate::command::MAX_WORK) charged.
     pub fn execute_with_work(&mut self, command: &Command, context: Context) -> (Reply, u64) {
-        let (outcome, work) = evaluate_with_work(command, self, context).expect("a map has no faults");
+        let (outcome, work) = evaluate_with_work(command, self, context, None).expect("a map has no faults");
         self.commit(command, outcome.effects, context);
         (outcome.reply, work)
     }

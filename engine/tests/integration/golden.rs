@@ -186,13 +186,10 @@ fn execute(engine: &Engine, commands: &[Command], first: u64) -> u64 {
         let reply = engine.store().execute(command, context).unwrap();
         assert!(!matches!(reply, Reply::Failed(_)), "{command:?}: {reply:?}");
         // Take a cut after each command to prevent in-place updates.
-        engine.checkpoints().cut(
-            Instance::new(instance).unwrap(),
-            TIME_MS + instance,
-            LogPosition::new(0),
-            Vec::new(),
-            Vec::new(),
-        );
+        engine
+            .checkpoints()
+            .cut(Instance::new(instance).unwrap(), TIME_MS + instance, LogPosition::new(0), Vec::new(), Vec::new())
+            .unwrap();
     }
     first + commands.len() as u64
 }
@@ -241,13 +238,10 @@ fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
     engine.checkpoints().images().refresh_images(0).unwrap();
     let next = execute(&engine, &after_images(), next);
     let instance = Instance::new(next - 1).unwrap();
-    let cut = engine.checkpoints().cut(
-        instance,
-        TIME_MS + next - 1,
-        opened.writer.end(),
-        PROXIES.to_vec(),
-        ORDERING.to_vec(),
-    );
+    let cut = engine
+        .checkpoints()
+        .cut(instance, TIME_MS + next - 1, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec())
+        .unwrap();
     engine.checkpoint(&cut, true).unwrap();
     entries(&engine)
 }
@@ -279,13 +273,10 @@ fn check_finalized(version: ClusterVersion, fixture: &str) {
     engine.record_version(settings.version).unwrap();
     let actions = [Action::Finalize(settings.version), Action::SetNotifications(settings.notifications)];
     execute(&engine, &actions.map(Command::from), 73);
-    let cut = engine.checkpoints().cut(
-        Instance::new(74).unwrap(),
-        TIME_MS + 74,
-        opened.writer.end(),
-        PROXIES.to_vec(),
-        ORDERING.to_vec(),
-    );
+    let cut = engine
+        .checkpoints()
+        .cut(Instance::new(74).unwrap(), TIME_MS + 74, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec())
+        .unwrap();
     engine.checkpoint(&cut, true).unwrap();
     let changed = ["FORMAT", "checkpoints/0000000000000074/MANIFEST"].map(Path::new);
     expect_fixtures(fixture, &files_of(&disk, root(), |name| changed.contains(&name)));

@@ -31,6 +31,7 @@ use digests::StateDigests;
 use early::LastCut;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::engine::{CheckpointInfo, Cut};
+use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +42,8 @@ use std::time::Duration;
 const FRAMES_DUE: u64 = 1;
 const FRAMES_FULL: u64 = 4;
 const FRAMES_UNSAVED: u64 = 6;
+/// The parts of a checkpoint interval. Deferred versions are written back during the last one.
+const EIGHTHS: u64 = 8;
 /// The bytes of work that a batch counts for at least. It must be located and scheduled at startup, however small.
 const BATCH_WORK: u64 = 2 << 10;
 /// Intervals between two checkpoints while a member is catching up, because a checkpoint trims the log that it needs.
@@ -103,6 +106,8 @@ pub(crate) struct Checkpoints {
     received: Instance,
     /// The tick at which the received state is due to be made durable.
     save_due: Option<u64>,
+    /// The corruption that has prevented a cut. It must stop the replica.
+    fault: Option<Fault>,
     pub(crate) digests: StateDigests,
 }
 
@@ -133,12 +138,18 @@ impl Checkpoints {
             stall: Duration::ZERO,
             received: Instance::ZERO,
             save_due: None,
+            fault: None,
             digests: StateDigests::at(manifest),
         }
     }
 
     pub(crate) fn is_in_flight(&self) -> bool {
         self.in_flight > 0
+    }
+
+    /// Returns the fault of a cut that could not be taken, if there was one.
+    pub(crate) fn check(&mut self) -> Result<(), Fault> {
+        self.fault.take().map_or(Ok(()), Err)
     }
 
     pub(crate) fn is_wanted(&self) -> bool {
@@ -190,7 +201,12 @@ impl Checkpoints {
         let last = if core.paxos().is_standalone() { self.last.instance } else { self.last_of_all };
         let has_news = core.executed() > last || self.has_failed && !self.is_in_flight();
         let intervals = if core.statuses().is_any_catching_up(core.configuration()) { INTERVALS_DEFERRED } else { 1 };
-        let is_due = has_news && self.is_interval_over(core, intervals) && !core.is_full();
+        let is_due = has_news && self.is_interval_over(core, EIGHTHS * intervals) && !core.is_full();
+        // A follower expects the leader's marker at about the time at which it would propose one itself.
+        let is_near = has_news && self.is_interval_over(core, (EIGHTHS - 1) * intervals);
+        if is_near {
+            self.prepare_cut(core);
+        }
         if core.ordering.leads() && is_due && self.wanted.is_empty() && self.markers.is_empty() {
             self.wanted.push(Box::new(|_| ()));
         } else if !core.ordering.leads() && is_due && self.has_failed {
@@ -198,10 +214,19 @@ impl Checkpoints {
             if self.may_write_local_checkpoint(core) {
                 self.cut_locally(core);
             }
-        } else if !self.is_wanted() && self.last.is_next_due(core) && !core.cx.engine.disk_space().is_disk_full() {
+        } else if !self.is_wanted()
+            && self.last.is_next_due(core)
+            && !core.cx.engine.disk_space().is_disk_full()
+            && self.prepare_cut(core)
+        {
             self.cut_between_markers(core);
         }
         self.propose_marker(&mut core.cx, &mut core.ordering, &core.execution, gate);
+    }
+
+    /// Writes back a slice of what the next cut would have to, and returns whether little is left.
+    fn prepare_cut(&mut self, core: &Core) -> bool {
+        core.cx.engine.store().prepare_cut().map_err(|fault| self.fault = Some(fault)).unwrap_or(false)
     }
 
     /// Times out the callers of a marker that cannot be ordered or executed.
@@ -228,13 +253,14 @@ impl Checkpoints {
         }
     }
 
-    /// Returns whether the time, work or header bytes since the last cut have reached `times` times the checkpoint
+    /// Returns whether the time, work or header bytes since the last cut have reached so many eighths of the checkpoint
     /// threshold.
-    fn is_interval_over(&self, core: &Core, times: u64) -> bool {
+    fn is_interval_over(&self, core: &Core, eighths: u64) -> bool {
         let (options, wal) = (&core.cx.options, &core.ordering.wal);
-        core.cx.now.saturating_sub(self.interval.tick) / times >= options.ticks(options.checkpoint_interval)
-            || self.interval.work_since(core) / times >= options.checkpoint_log_bytes
-            || frames_reach(core, times * FRAMES_DUE, wal.frame_bytes())
+        let scaled = |amount: u64| amount.saturating_mul(EIGHTHS) / eighths;
+        scaled(core.cx.now.saturating_sub(self.interval.tick)) >= options.ticks(options.checkpoint_interval)
+            || scaled(self.interval.work_since(core)) >= options.checkpoint_log_bytes
+            || frames_reach(core, FRAMES_DUE, scaled(wal.frame_bytes()))
     }
 
     /// Returns whether the retained log is so long that nothing more may be proposed until the next checkpoint.
@@ -284,7 +310,7 @@ impl Checkpoints {
 
     /// Takes the cut that all replicas take at the instance just executed.
     pub(crate) fn cut(&mut self, core: &mut Core, replies: Vec<CheckpointReply>, turn: u32) {
-        let mut cut = self.cut_here(core);
+        let Some(mut cut) = self.cut_here(core) else { return self.wanted.extend(replies) };
         cut.is_shared = !core.paxos().is_standalone();
         self.last_of_all = cut.instance;
         self.digests.broadcast(&mut core.cx, digest_of(&cut));
@@ -342,7 +368,7 @@ impl Checkpoints {
 
     /// Takes a local cut at the last executed instance.
     pub(crate) fn cut_locally(&mut self, core: &mut Core) {
-        let cut = self.cut_here(core);
+        let Some(cut) = self.cut_here(core) else { return };
         self.digests.note_local_digest(digest_of(&cut));
         core.cx.emit(Output::Checkpoint { cut, replies: Vec::new(), turn: 0 });
     }
@@ -353,7 +379,8 @@ impl Checkpoints {
         self.has_cut && !ordering.wal.has_own_frame() && ordering.paxos.is_standalone()
     }
 
-    fn cut_here(&mut self, core: &mut Core) -> Cut {
+    /// Returns `None` after a [fault](Checkpoints::check).
+    fn cut_here(&mut self, core: &mut Core) -> Option<Cut> {
         let (begun, instance) = (core.cx.elapsed(), core.executed());
         let log_position = core.ordering.cut(instance);
         self.in_flight += 1;
@@ -371,9 +398,10 @@ impl Checkpoints {
             progress.ids.to_manifest(),
             metadata,
         );
+        let cut = cut.map_err(|fault| self.fault = Some(fault)).ok()?;
         self.last = LastCut { instance, tick, segments: cut.segments.clone() };
         self.stall = core.cx.elapsed().saturating_sub(begun);
-        cut
+        Some(cut)
     }
 
     /// Takes a final cut for a graceful shutdown, so that the next start has little to replay. Returns `None` if none
@@ -394,7 +422,11 @@ impl Checkpoints {
                  recovers them, but a restore of that checkpoint would not (see skink restore --force-new-cluster)"
             );
         }
-        is_needed.then(|| self.cut_here(core))
+        let cut = is_needed.then(|| self.cut_here(core)).flatten();
+        if let Err(fault) = self.check() {
+            tracing::error!(%fault, "cannot take the final checkpoint; the next start replays the WAL");
+        }
+        cut
     }
 
     /// Handles a finished checkpoint. `info` is `None` if it failed.

@@ -56,6 +56,7 @@ impl Node {
     /// # Errors
     /// Returns disk faults, or an error if the state has diverged from the other replicas. The replica must then stop.
     pub fn run(&mut self, step: Step, link_capacity: &dyn Fn(ReplicaId) -> usize) -> Result<Option<Step>, Fault> {
+        self.checkpoints.check()?;
         match step {
             Step::Begin => self.begin_cycle().map(|()| Some(Step::AnswerDecided)),
             Step::AnswerDecided => self.answer_decided().map(|()| Some(Step::Write)),

@@ -10,7 +10,7 @@
 
 use crate::batch::LocalCommand;
 use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
-use crate::parallelizer::work::{Executor, Remaining};
+use crate::parallelizer::work::{Consecutive, Executor};
 use skink_engine::command::Context;
 use skink_engine::command::{Command, CommandError, Corruption, Reply};
 use skink_engine::engine::Engine;
@@ -80,16 +80,11 @@ impl Executor for OnEngine {
         }
     }
 
-    fn execute_group(&self, commands: Remaining<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
-        let context = |revision| Context { revision, now_ms: time_ms, max_value_len: self.max_value_len };
-        let mut laps = commands.clone().map(|(local, _)| local.start_lap());
-        self.engine
-            .store()
-            .execute_group(commands.map(|(local, revision)| (&local.command, context(revision))), || laps.next())
-    }
-
-    fn repeated_collections(&self, commands: &[LocalCommand]) -> usize {
-        self.engine.store().repeated_collections(commands.iter().map(|local| &local.command))
+    fn execute_run(&self, commands: Consecutive<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
+        let (all, max_value_len) = (commands.commands, self.max_value_len);
+        let commands =
+            commands.map(|(local, revision)| (&local.command, Context { revision, now_ms: time_ms, max_value_len }));
+        self.engine.store().execute_run(commands, |at| all[at].start_lap())
     }
 
     fn prefetch(&self, commands: &[LocalCommand]) {
@@ -164,7 +159,7 @@ impl ParallelExecutor for Workers {
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated {
     use super::{Done, ParallelExecutor, Work};
-    use crate::parallelizer::work::{self, Executor};
+    use crate::parallelizer::work::Executor;
     use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
     use skink_engine::command::Reply;
     use skink_engine::error::Fault;
@@ -188,8 +183,6 @@ pub mod simulated {
         slots: VecDeque<Slot>,
         /// Each worker's current unit and the number of its commands already executed.
         busy: Vec<Option<(Unit, usize)>>,
-        /// A fatal fault of a batch that was executed in groups, as the real pool does.
-        inline_fault: Option<Fault>,
     }
 
     impl<E: Executor + Send, H: Fn(Key<'_>) -> KeyHash + Send> Simulated<E, H> {
@@ -206,7 +199,6 @@ pub mod simulated {
                 submitted: 0,
                 slots: VecDeque::new(),
                 busy,
-                inline_fault: None,
             }
         }
 
@@ -267,21 +259,11 @@ pub mod simulated {
                 own
             });
             let indexes = indexes.collect();
-            let mut executed = Vec::new();
-            if self.slots.is_empty() && work::prefers_groups(&work.commands, &self.executor) {
-                let inline = work::Work { instance: work.instance, time_ms: work.time_ms, commands: &work.commands };
-                let result = work::execute_in_order(&inline, &self.executor, work.is_awaited, &mut executed);
-                self.inline_fault = result.err().filter(|fault| !fault.is_transient());
-            }
-            let mut replies: Vec<_> = executed.into_iter().map(Some).collect();
-            replies.resize(work.commands.len(), None);
+            let replies = vec![None; work.commands.len()];
             self.slots.push_back(Slot { work, indexes, replies });
         }
 
         fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
-            if let Some(fault) = self.inline_fault.take() {
-                return Err(fault);
-            }
             let mut stalled = None;
             let mut idle = 0;
             // Start from a random worker. A full round without progress means that everything is done or stalled.

@@ -13,8 +13,7 @@
 //! Waking a thread takes longer than executing tens of cheap commands. If recent commands were cheap, few arrive
 //! together and no other batch is in flight, `submit` therefore executes the batch inline and sequentially, bypassing
 //! the parallelizer. It does the same for a while after the threads had to wait for a CPU, because each wake-up then
-//! costs milliseconds. A batch whose commands mostly share their collections also runs inline, in groups: workers would
-//! take those commands one after another, and read and write the same nodes for each.
+//! costs milliseconds.
 //!
 //! A command that hits a full disk stays incomplete. Commands that conflict with it wait, and the others continue. It
 //! is retried when the pool's owner asks. Any other fault, or a panic, stops the pool.
@@ -26,13 +25,14 @@ mod work_queue;
 pub use time_slices::{Glance, TimeSlices};
 
 use crate::batch::LocalCommand;
-use crate::parallelizer::work::{self, Executor, ReplyBudget, execute_in_order};
+use crate::parallelizer::work::{self, Consecutive, Executor, ReplyBudget, execute_in_order};
 use crate::parallelizer::{Finder, Footprints, Kind, build};
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use work_queue::WorkQueue;
@@ -103,19 +103,21 @@ impl Batch {
         Batch { room, work, indexes, replies }
     }
 
-    /// Executes a command unless it has already been executed.
-    fn execute(&self, number: usize, executor: &dyn Executor) -> Result<(), Fault> {
-        if self.replies[number].get().is_some() {
-            return Ok(());
-        }
-        let index = self.indexes.as_ref().map_or(number as u16, |indexes| indexes[number]);
-        let revision = self.work.instance.revision(index);
-        let local = &self.work.commands[number];
-        let lap = local.start_lap();
-        let reply = executor.execute(&local.command, revision, self.work.time_ms)?;
-        drop(lap);
-        assert!(self.replies[number].set(self.room.keep(reply)).is_ok(), "E1: a command is executed once");
-        Ok(())
+    /// Executes those of these consecutive commands that have not been executed yet.
+    fn execute(&self, numbers: Range<usize>, executor: &dyn Executor) -> Result<(), Fault> {
+        let Some(first) = numbers.clone().find(|number| self.replies[*number].get().is_none()) else { return Ok(()) };
+        let index = self.indexes.as_ref().map_or(first as u16, |indexes| indexes[first]);
+        let commands = Consecutive {
+            commands: &self.work.commands[first..numbers.end],
+            revision: self.work.instance.revision(index),
+        };
+        let mut slots = self.replies[first..].iter();
+        commands.execute(self.work.time_ms, executor, |reply| {
+            assert!(
+                slots.next().is_some_and(|slot| slot.set(self.room.keep(reply)).is_ok()),
+                "E1: a command is executed once"
+            );
+        })
     }
 
     fn into_done(self) -> Done {
@@ -277,10 +279,7 @@ impl Pool {
     /// # Panics
     /// If the batch's instance is not after the previous batch's.
     pub fn submit(&mut self, work: Work, hash: impl Fn(Key<'_>) -> KeyHash) {
-        if self.in_work_queue > 0
-            || self.has_failed
-            || self.is_worth_workers() && !work::prefers_groups(&work.commands, &*self.executor)
-        {
+        if self.in_work_queue > 0 || self.has_failed || self.is_worth_workers() {
             return self.hand_over(Batch::new(work, Vec::new()), hash);
         }
         let mut replies = Vec::new();

@@ -18,14 +18,15 @@ pub struct Work<'a> {
     pub commands: &'a [LocalCommand],
 }
 
-/// The commands of a batch from some position on, each with its revision.
+/// Consecutive commands of a batch, each with its revision.
 #[derive(Debug, Clone)]
-pub struct Remaining<'a> {
-    commands: &'a [LocalCommand],
-    revision: Revision,
+pub struct Consecutive<'a> {
+    pub(crate) commands: &'a [LocalCommand],
+    /// That of the first command.
+    pub(crate) revision: Revision,
 }
 
-impl<'a> Iterator for Remaining<'a> {
+impl<'a> Iterator for Consecutive<'a> {
     type Item = (&'a LocalCommand, Revision);
 
     #[inline]
@@ -39,6 +40,39 @@ impl<'a> Iterator for Remaining<'a> {
     }
 }
 
+impl Consecutive<'_> {
+    /// Executes the commands in order, and passes each reply to `done`.
+    ///
+    /// # Errors
+    /// Any fault returned by the executor. The commands without a reply have not been executed.
+    pub(crate) fn execute(
+        mut self,
+        time_ms: u64,
+        executor: &dyn Executor,
+        mut done: impl FnMut(Reply),
+    ) -> Result<(), Fault> {
+        let (mut forms_runs, mut prefetched) = (true, 0);
+        loop {
+            if forms_runs && self.commands.len() > 1 {
+                match executor.execute_run(self.clone(), time_ms) {
+                    Ok(replies) => self.by_ref().take(replies.len()).zip(replies).for_each(|(_, reply)| done(reply)),
+                    // Single commands may still fit on the disk.
+                    Err(fault) if fault.is_transient() => forms_runs = false,
+                    Err(fault) => return Err(fault),
+                }
+            }
+            if prefetched == 0 {
+                prefetched = self.commands.len().min(PREFETCH_COUNT);
+                executor.prefetch(&self.commands[..prefetched]);
+            }
+            let Some((local, revision)) = self.next() else { return Ok(()) };
+            let _lap = local.start_lap();
+            done(executor.execute(&local.command, revision, time_ms)?);
+            prefetched -= 1;
+        }
+    }
+}
+
 /// Executes commands.
 pub trait Executor: Sync {
     /// Executes a command at its revision and time.
@@ -47,18 +81,13 @@ pub trait Executor: Sync {
     /// A storage fault. The caller must stop.
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
 
-    /// Executes none or more of the next commands as a [group](skink_engine::engine::Store::execute_group), and returns
-    /// their replies.
+    /// Executes none or more of the next commands as a [run](skink_engine::engine::Store::execute_run), and returns their
+    /// replies.
     ///
     /// # Errors
     /// A storage fault. None of the commands has been executed.
-    fn execute_group(&self, _commands: Remaining<'_>, _time_ms: u64) -> Result<Vec<Reply>, Fault> {
+    fn execute_run(&self, _commands: Consecutive<'_>, _time_ms: u64) -> Result<Vec<Reply>, Fault> {
         Ok(Vec::new())
-    }
-
-    /// Counts the commands that would gain from a group.
-    fn repeated_collections(&self, _commands: &[LocalCommand]) -> usize {
-        0
     }
 
     /// Prefetches the data for commands that are about to be executed.
@@ -118,14 +147,6 @@ impl ReplyBudget {
 
 /// Number of commands prefetched at a time.
 pub(crate) const PREFETCH_COUNT: usize = 16;
-/// A batch executes in groups if more than one in this many commands gains from that. The others pay for the lookups
-/// in the group. The value is an estimate.
-const GROUPING_SHARE: usize = 4;
-
-/// Returns whether at least half of a batch gains from groups, which are then better than workers.
-pub(crate) fn prefers_groups(commands: &[LocalCommand], executor: &dyn Executor) -> bool {
-    commands.len() > 1 && 2 * executor.repeated_collections(commands) >= commands.len()
-}
 
 /// Executes a batch sequentially on the calling thread and appends one reply per command. Commands that already have a
 /// reply are skipped, so after a transient fault a second call resumes where the first one stopped. Unless the batch
@@ -142,28 +163,9 @@ pub fn execute_in_order(
     let executed = replies.len();
     replies.reserve(work.commands.len() - executed);
     let budget = ReplyBudget::new(is_awaited, replies);
-    let mut remaining = Remaining { commands: work.commands, revision: work.instance.revision(0) };
+    let mut remaining = Consecutive { commands: work.commands, revision: work.instance.revision(0) };
     remaining.by_ref().take(executed).for_each(drop);
-    let count = remaining.commands.len();
-    let mut forms_groups = count > 1 && GROUPING_SHARE * executor.repeated_collections(remaining.commands) > count;
-    loop {
-        if forms_groups {
-            match executor.execute_group(remaining.clone(), work.time_ms) {
-                Ok(group) => {
-                    remaining.by_ref().take(group.len()).for_each(drop);
-                    replies.extend(group.into_iter().map(|reply| budget.keep(reply)));
-                }
-                // Single commands may still fit on the disk.
-                Err(fault) if fault.is_transient() => forms_groups = false,
-                Err(fault) => return Err(fault),
-            }
-        } else if (replies.len() - executed).is_multiple_of(PREFETCH_COUNT) {
-            executor.prefetch(&remaining.commands[..remaining.commands.len().min(PREFETCH_COUNT)]);
-        }
-        let Some((local, revision)) = remaining.next() else { return Ok(()) };
-        let _lap = local.start_lap();
-        replies.push(budget.keep(executor.execute(&local.command, revision, work.time_ms)?));
-    }
+    remaining.execute(work.time_ms, executor, |reply| replies.push(budget.keep(reply)))
 }
 
 #[cfg(test)]

@@ -295,7 +295,7 @@ fn lazy_restore_with_expiring_keys_survives_full_disk() {
         engine.store().execute(&Command::from(Put { expiry: Expiry::AtMs(i64::MAX >> 2), ..put }), context).unwrap();
     }
     engine
-        .checkpoint(&engine.checkpoints().cut(instance, 1, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .checkpoint(&engine.checkpoints().cut(instance, 1, opened.writer.end(), Vec::new(), Vec::new()).unwrap(), false)
         .unwrap();
     engine.backups().backup(Path::new("/backup")).unwrap();
     let how = RestoreOptions { log_file_len: Some(128 << 10), is_on_demand: true };

@@ -17,7 +17,8 @@ fn execute_wrongly(data: &Path) {
     let (instance, now_ms) = (manifest.instance.next(), manifest.time_ms);
     let context = Context { revision: instance.revision(0), now_ms, max_value_len: 100 };
     engine.store().execute(&Command::from(Put::new(PutMode::Upsert, "balance", "99")), context).unwrap();
-    let cut = engine.checkpoints().cut(instance, now_ms, manifest.log_position, manifest.proxies, manifest.ordering);
+    let cut =
+        engine.checkpoints().cut(instance, now_ms, manifest.log_position, manifest.proxies, manifest.ordering).unwrap();
     engine.checkpoint(&cut, true).unwrap();
 }
 

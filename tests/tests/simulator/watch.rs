@@ -102,12 +102,24 @@ impl World {
         o4::check_sent(&envelope.message, &self.machines[at], self.reference.barriers())
     }
 
+    /// Writes back deferred versions and evicts resident trees, at other moments at each replica.
+    fn disturb_store(&mut self, at: usize) -> Result<(), Fault> {
+        let Some(process) = &self.machines[at].process else { return Ok(()) };
+        if self.random.timing.below(16) > 0 {
+            return Ok(());
+        }
+        process.engine.store().disturb(self.random.timing.below(1 << 32))
+    }
+
     /// Checks newly decided and executed instances after a cycle.
     pub fn look_at_state(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         if let Err(fault) = self.on_state_received(at) {
             return Ok(Err(fault));
         }
         if let Err(fault) = self.look_at_order(at, Instance::ZERO)? {
+            return Ok(Err(fault));
+        }
+        if let Err(fault) = self.disturb_store(at) {
             return Ok(Err(fault));
         }
         crate::checkers::messages::check(self, at)?;
@@ -123,7 +135,7 @@ impl World {
         if process.node.is_full() || !has_moved || !process.node.is_in_order() {
             return Ok(Ok(()));
         }
-        let digests: Vec<u64> = process.engine.store().segment_cuts().iter().map(|cut| cut.totals.digest).collect();
+        let digests = process.engine.store().digests();
         self.hash.add((at, &digests));
         self.checkers.states.check(at, executed, digests)?;
         if self.random.timing.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }

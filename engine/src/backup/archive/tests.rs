@@ -57,7 +57,8 @@ impl Replica {
     }
 
     fn finish_hour(&self, instance: Instance, time_ms: u64, len: Option<usize>) -> Result<(), Fault> {
-        let cut = self.engine.checkpoints().cut(instance, time_ms, self.opened.writer.end(), Vec::new(), Vec::new());
+        let cut =
+            self.engine.checkpoints().cut(instance, time_ms, self.opened.writer.end(), Vec::new(), Vec::new()).unwrap();
         if let Some(len) = len
             && let Some(mut span) = self.engine.archive().extend()?.filter(|span| span.after() < instance)
         {

@@ -70,13 +70,11 @@ impl Replica {
             put(&self.engine, self.instance, &format!("key:{key}"), vec![byte; len]);
         }
         let position = self.engine.checkpoints().newest_checkpoint().unwrap().manifest().log_position;
-        let cut = self.engine.checkpoints().cut(
-            Instance::new(self.instance).unwrap(),
-            1_000,
-            position,
-            Vec::new(),
-            Vec::new(),
-        );
+        let cut = self
+            .engine
+            .checkpoints()
+            .cut(Instance::new(self.instance).unwrap(), 1_000, position, Vec::new(), Vec::new())
+            .unwrap();
         self.engine.checkpoint(&cut, false).unwrap();
         self.engine.checkpoints().newest_checkpoint().unwrap()
     }

@@ -1,15 +1,61 @@
-//! The large form of a script call: the records that it has changed, instead of its commands.
+//! Write sets that a draft has computed. They are committed without evaluation, and only where their guard passes (L2).
 //!
-//! Only the leader's draft does the work of such a call, and it can be cancelled. Applying the result costs the same
-//! for each record, however it was computed. The command names no keys, so it conflicts with all others.
+//! - A transaction has its write set attached as [`Drafted`], in the process that has drafted it.
+//! - A large call is logged as an [`Apply`]: the records that it has changed, instead of its commands. Only the
+//!   leader's draft does the work of such a call, and it can be cancelled. Applying the result costs the same for each
+//!   record, however it was computed. The command names no keys, so it conflicts with all others.
 
 use crate::command::family::database::Flush;
-use crate::command::{CommandError, Context, Effect, Guard, MAX_KEY_LEN, Message, Reply, Since, max_record_value_len};
+use crate::command::{
+    Action, Command, CommandError, Context, Effect, Effects, Guard, MAX_KEY_LEN, Message, Reply, Since, Transaction,
+    max_record_value_len,
+};
 use crate::key::ValueType;
 use serde::{Deserialize, Serialize};
 
 /// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
 const WORK_PER_RECORD: u64 = 3000;
+
+/// What evaluating a guarded transaction would produce, so that the leader need not do so a second time.
+#[derive(Debug, PartialEq)]
+pub struct Drafted {
+    pub(super) replies: Vec<Reply>,
+    pub(super) effects: Effects,
+    pub(super) messages: Vec<Message>,
+    pub(super) work: u64,
+}
+
+impl Eq for Drafted {}
+
+/// A write set whose guard passes, ready to be committed.
+pub(crate) struct Prepared<'c> {
+    pub(crate) reply: Reply,
+    pub(crate) effects: &'c [Effect],
+    pub(crate) messages: &'c [Message],
+    /// In units of [work](crate::command::MAX_WORK).
+    pub(crate) work: u64,
+}
+
+impl Command {
+    /// Returns the write set that the command carries, if it can be committed in this context. That of a transaction
+    /// holds only if the state `is_in_order`. Without one, the command must be evaluated.
+    #[inline]
+    pub(crate) fn prepared(&self, context: Context, is_in_order: impl Fn() -> bool) -> Option<Prepared<'_>> {
+        match &self.action {
+            Action::Apply(apply) if apply.refusal(context).is_none() => {
+                let Apply { effects, messages, .. } = &**apply;
+                Some(Prepared { reply: Reply::Written(context.revision), effects, messages, work: apply.work() })
+            }
+            Action::Transaction(Transaction { guard, drafted: Some(drafted), .. })
+                if *guard == Some(Guard::of(context)) && is_in_order() =>
+            {
+                let Drafted { replies, effects, messages, work } = &**drafted;
+                Some(Prepared { reply: Reply::Transaction(replies.clone()), effects, messages, work: *work })
+            }
+            _ => None,
+        }
+    }
+}
 
 /// Applies the outcome of a [draft](crate::engine::Draft), and replies with [`Reply::Written`]. It is never part of a
 /// transaction.
@@ -44,7 +90,7 @@ impl Apply {
     }
 
     /// Returns the units of [work](crate::command::MAX_WORK) of applying the effects.
-    pub(crate) fn work(&self) -> u64 {
+    fn work(&self) -> u64 {
         WORK_PER_RECORD * self.effects.len() as u64
     }
 

@@ -4,7 +4,9 @@
 //! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
-use crate::command::{Command, Context, Order, Range, Reply, Settings, Stored, View, Walk, evaluate_locally};
+use crate::command::{
+    Command, Context, OpenTrees, Order, Range, Reply, Settings, Stored, View, Walk, evaluate_locally,
+};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -41,10 +43,15 @@ pub(crate) fn read_local(
     view: &dyn View,
     time: ReadTime,
     max_value_len: usize,
+    trees: Option<&mut OpenTrees>,
 ) -> Result<Option<Reply>, Fault> {
     let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
-    let (outcome, _) =
-        evaluate_locally(command, &watched, Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len })?;
+    let (outcome, _) = evaluate_locally(
+        command,
+        &watched,
+        Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len },
+        trees,
+    )?;
     assert!(outcome.effects.is_empty(), "a local read must not write");
     Ok((!watched.has_doubt.get()).then_some(outcome.reply))
 }

@@ -1,6 +1,6 @@
 //! Reads of what a decided command will write, before it is executed.
 
-use super::overlay::Overlay;
+use super::write_set::Overlay;
 use crate::command::{Command, Context, Effect, Effects, ReadTime, Reply, Stored, evaluate, read_local};
 use crate::error::Fault;
 use crate::key::Key;
@@ -43,6 +43,6 @@ impl PendingWrite {
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let mut view = Overlay::empty(self.context.revision);
         view.apply(self.effects.clone())?;
-        read_local(command, &view, time, self.context.max_value_len)
+        read_local(command, &view, time, self.context.max_value_len, None)
     }
 }

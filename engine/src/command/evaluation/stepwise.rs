@@ -7,49 +7,25 @@
 //! A transaction that outgrows those limits forgets its commands, and becomes an [`Apply`].
 
 use super::budget::Budget;
-use super::overlay::{Layer, Overlay};
 use super::transaction::WORK_PER_CHANGE;
+use super::write_set::{Overlay, WriteSet};
 use super::{evaluate_part, evaluate_within};
 use crate::command::{
     Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees, Outcome, Reply,
     Transaction, View,
 };
 use crate::error::Fault;
-use crate::key::Key;
+use crate::key::{Key, KeyBuf};
 use std::sync::Arc;
 
 /// The transactions of a draft keep their outcomes until their writes and replies add up to this many bytes.
 const MAX_DRAFTED_LEN: u64 = 16 << 20;
 
-/// What the commands of a transaction have produced, in order.
+/// What it takes, besides the write set, to attach a transaction's outcome to it.
 #[derive(Default)]
-struct Journal {
+struct Results {
     replies: Vec<Reply>,
-    /// With each, whether its key had a version, or `None` if only the base knows that.
-    effects: Vec<(Effect, Option<bool>)>,
-}
-
-impl Journal {
-    /// Returns the outcome that [`Transaction`] computes: the last effect on each key, in key order, except for keys
-    /// that were created and deleted again.
-    fn into_outcome(
-        mut self,
-        messages: Vec<Message>,
-        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
-    ) -> Result<Outcome, Fault> {
-        self.effects.sort_by(|(one, _), (other, _)| one.key().cmp(&other.key()));
-        let (mut all, mut effects) = (self.effects.into_iter().peekable(), Effects::new());
-        while let Some((mut effect, existed)) = all.next() {
-            while let Some((later, _)) = all.next_if(|(later, _)| later.key() == effect.key()) {
-                effect = later;
-            }
-            match &effect {
-                Effect::Delete { key } if !existed.map_or_else(|| is_in_base(key.as_key()), Ok)? => {}
-                _ => effects.push(effect),
-            }
-        }
-        Ok(Outcome { reply: Reply::Transaction(self.replies), effects, messages })
-    }
+    changed_keys: Vec<KeyBuf>,
 }
 
 /// How the open transaction will be logged.
@@ -57,9 +33,9 @@ enum Form {
     Commands {
         commands: Vec<Command>,
         /// `None` if they must be evaluated again.
-        journal: Option<Journal>,
+        results: Option<Results>,
     },
-    /// As the changes in the layer.
+    /// As the changes in the write set.
     Records,
 }
 
@@ -67,7 +43,7 @@ pub(crate) struct Stepwise {
     /// The context of the open transaction.
     context: Context,
     /// The effects of all transactions, including the open one.
-    layer: Layer,
+    writes: WriteSet,
     trees: OpenTrees,
     /// What the commands of the open transaction have spent.
     budget: Budget,
@@ -86,10 +62,10 @@ impl Stepwise {
     pub(crate) fn new(context: Context) -> Stepwise {
         Stepwise {
             context,
-            layer: Layer::default(),
+            writes: WriteSet::default(),
             trees: OpenTrees::default(),
             budget: Budget::new(context.max_value_len),
-            form: Form::Commands { commands: Vec::new(), journal: Some(Journal::default()) },
+            form: Form::Commands { commands: Vec::new(), results: Some(Results::default()) },
             peak_work: 0,
             only_deletes: true,
             flush: None,
@@ -118,12 +94,12 @@ impl Stepwise {
 
     /// Estimates the bytes of memory that the records and messages of the open transaction take.
     pub(crate) fn record_memory(&self) -> usize {
-        self.message_memory + self.layer.memory()
+        self.message_memory + self.writes.memory()
     }
 
     /// Returns the bytes that the records of the open transaction take in segments.
     pub(crate) fn records_len(&self) -> u64 {
-        self.layer.records_len()
+        self.writes.records_len()
     }
 
     /// Returns the most work of any write of the open transaction.
@@ -138,7 +114,7 @@ impl Stepwise {
 
     /// Returns whether the effects so far leave a key with a version, or `None` if they do not affect it.
     pub(crate) fn contains(&self, key: Key<'_>) -> Option<bool> {
-        self.layer.contains(key)
+        self.writes.contains(key)
     }
 
     /// Makes the open transaction log its records instead of its commands.
@@ -148,10 +124,10 @@ impl Stepwise {
 
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
     pub(crate) fn evaluate(&mut self, command: &Command, base: &dyn View) -> Result<Reply, Fault> {
-        let mut overlay = std::mem::take(&mut self.layer).over(base, self.context.revision);
+        let mut overlay = std::mem::take(&mut self.writes).over(base, self.context.revision);
         let reply =
             if command.is_read_only() { self.read(command, &overlay) } else { self.write(command, &mut overlay) };
-        self.layer = overlay.into_layer();
+        self.writes = overlay.into_writes();
         reply
     }
 
@@ -196,19 +172,17 @@ impl Stepwise {
         overlay: &mut Overlay<'_>,
     ) -> Result<(), Fault> {
         let is_long = self.len() > MAX_DRAFTED_LEN;
-        let Form::Commands { commands, journal } = &mut self.form else { return overlay.apply(effects) };
+        let Form::Commands { commands, results } = &mut self.form else { return overlay.apply(effects) };
         commands.push(command.clone());
         // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
         if is_long || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
-            *journal = None;
+            *results = None;
         }
-        let Some(journal) = journal else { return overlay.apply(effects) };
-        journal.replies.push(reply.clone());
-        for effect in effects {
-            let existed = overlay.apply_one(effect.clone())?;
-            journal.effects.push((effect, existed));
+        if let Some(results) = results {
+            results.replies.push(reply.clone());
+            results.changed_keys.extend(effects.iter().filter_map(Effect::key).cloned());
         }
-        Ok(())
+        overlay.apply(effects)
     }
 
     /// Closes the open transaction, and opens one at the next revision. An [`Apply`] takes the changes with it, so
@@ -220,21 +194,23 @@ impl Stepwise {
         self.message_memory = 0;
         self.peak_work = 0;
         self.only_deletes = true;
-        let (commands, journal) = match &mut self.form {
-            Form::Commands { commands, journal } => (std::mem::take(commands), journal.replace(Journal::default())),
+        let (commands, results) = match &mut self.form {
+            Form::Commands { commands, results } => (std::mem::take(commands), results.replace(Results::default())),
             Form::Records => {
-                let effects = std::mem::take(&mut self.layer).into_effects(guard.revision, is_in_base)?.into_vec();
+                let effects = std::mem::take(&mut self.writes).into_effects(guard.revision, &is_in_base)?.into_vec();
                 return Ok(Apply { guard, effects, messages, flush }.into());
             }
         };
         // A fault shows again when the transaction is evaluated.
-        let outcome = journal.and_then(|journal| journal.into_outcome(messages, is_in_base).ok());
-        let drafted = outcome.map(|outcome| Arc::new(Drafted { outcome, work: self.budget.spent(Limit::Work) }));
+        let drafted = results.and_then(|Results { replies, changed_keys }| {
+            let effects = self.writes.effects_on(changed_keys, &is_in_base).ok()?;
+            Some(Arc::new(Drafted { replies, effects, messages, work: self.budget.spent(Limit::Work) }))
+        });
         let next = guard.revision.index().checked_add(1).expect("a batch can number all transactions");
         self.context.revision = guard.revision.instance().revision(next);
         self.closed_len = self.len();
         self.budget = Budget::new(self.context.max_value_len);
-        self.layer.end_revision();
+        self.writes.end_revision();
         Ok(Transaction { drafted, ..Transaction::guarded(guard, commands) }.into())
     }
 }

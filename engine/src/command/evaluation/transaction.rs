@@ -3,8 +3,8 @@
 use super::budget::Budget;
 use super::evaluate_part;
 use super::missing::add_missing;
-use super::overlay::Overlay;
-use crate::command::{Action, Command, CommandError, Context, Keys, Limit, OpenTrees, Outcome, Reply, View};
+use super::write_set::Overlay;
+use crate::command::{Command, CommandError, Context, Drafted, Keys, Limit, OpenTrees, Outcome, Reply, View};
 use crate::error::Fault;
 use crate::key::KeyBuf;
 use crate::position::Revision;
@@ -57,25 +57,6 @@ pub struct Transaction {
     /// Its outcome under the guard, if this process has drafted it. This is not part of the encoding.
     #[serde(skip)]
     pub drafted: Option<Arc<Drafted>>,
-}
-
-/// What evaluating a guarded transaction would produce, so that the leader need not do so a second time.
-#[derive(Debug, PartialEq)]
-pub struct Drafted {
-    pub(super) outcome: Outcome,
-    pub(super) work: u64,
-}
-
-impl Eq for Drafted {}
-
-impl Command {
-    /// Returns the drafted outcome and its units of [work](Limit::Work), if there is one and its guard passes.
-    #[inline]
-    pub(crate) fn drafted(&self, context: Context) -> Option<(&Outcome, u64)> {
-        let Action::Transaction(Transaction { guard, drafted: Some(drafted), .. }) = &self.action else { return None };
-        let passes = *guard == Some(Guard::of(context));
-        passes.then_some((&drafted.outcome, drafted.work))
-    }
 }
 
 impl Transaction {

@@ -8,10 +8,10 @@
 //! only as long as its entries.
 
 use super::WORK_PER_ENTRY;
-use super::records::Nodes;
+use super::records::{Nodes, Saving};
 use crate::command::encoding::varint;
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::evaluation::{Effect, Evaluated, Evaluation};
 use crate::command::{Limit, Order, Walk};
 use crate::key::KeyBuf;
 use crate::position::Revision;
@@ -23,6 +23,9 @@ const WORK_PER_RECORD: u64 = 768;
 /// The most bytes that the height and the length of the entries take.
 const HEADER_LEN: usize = 6;
 const LINK_LEN: usize = 20;
+const ALL: Range<usize> = 0..usize::MAX;
+/// No opening of a tree has this number.
+const UNPAID: u64 = u64::MAX;
 
 type Visitor<'v, T> = dyn FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<T> + 'v;
 
@@ -91,10 +94,12 @@ pub(super) struct Node {
     ends: Vec<u32>,
     /// In a branch, each entry's child if it is in memory.
     children: Vec<Option<Box<Node>>>,
+    /// Includes the indexes of all changed children. Saving looks at no others, because each look misses the CPU's cache.
+    visited: Range<usize>,
     /// Whether it must be saved. If so, its parent must be saved too.
     pub(super) is_changed: bool,
     /// The last [opening](Nodes::opening) of the tree that has paid for loading it.
-    paid_in: u32,
+    paid_in: u64,
 }
 
 /// The entries of one node.
@@ -135,6 +140,11 @@ impl Node {
     /// Returns the work of loading or saving it. Bytes beyond the usual cost double, which bounds a command's memory.
     pub(super) fn work(&self) -> u64 {
         WORK_PER_RECORD + (self.data.len() - self.data.len().min(4 << 10) / 2 + 4 * self.len()) as u64
+    }
+
+    /// Returns the bytes that it takes in memory, without its children.
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Node>() + self.data.capacity() + 4 * self.ends.capacity() + 8 * self.children.capacity()
     }
 
     pub(super) fn is_leaf(&self) -> bool {
@@ -214,6 +224,7 @@ impl Node {
         let link = Link { number: Link::UNSAVED, count: child.count(), revision: Revision::ZERO };
         self.insert(index, (key, &link.encode()));
         self.children.insert(index, Some(Box::new(Node { is_changed: true, ..child })));
+        self.visited = ALL;
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
@@ -288,14 +299,32 @@ impl Node {
             None => Box::new(nodes.load(cx, self.link(index), self.height.into())?),
         };
         child.paid_in = nodes.opening;
+        self.visited = match self.visited {
+            Range { start, end } if start < end => start.min(index)..end.max(index + 1),
+            _ => index..index + 1,
+        };
         Ok(self.children[index].insert(child))
     }
 
-    /// Frees a child that a pass over many entries has left unchanged.
-    fn evict(&mut self, index: usize, visited: &Range<u64>) {
-        if *visited == (0..self.link(index).count) {
-            self.children[index].take_if(|child| !child.is_changed);
+    /// Frees a child that a pass over many entries has left unchanged. A pending one stays, but must be paid for again.
+    fn evict(&mut self, cx: &Evaluation<'_>, index: usize, visited: &Range<u64>) {
+        let link = self.link(index);
+        let Some(child) = self.children[index].as_mut().filter(|child| !child.is_changed) else { return };
+        if *visited != (0..link.count) {
+            return;
         }
+        match cx.pending_since() {
+            Some(since) if link.revision >= since => child.paid_in = UNPAID,
+            _ => self.children[index] = None,
+        }
+    }
+
+    /// Frees all leaves below this node, which must have been saved. Returns the bytes that stay in memory.
+    pub(super) fn evict_leaves(&mut self) -> usize {
+        if self.height == 1 {
+            self.children.fill_with(|| None);
+        }
+        self.memory() + self.children.iter_mut().flatten().map(|child| child.evict_leaves()).sum::<usize>()
     }
 
     pub(super) fn rank(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<Result<u64, u64>> {
@@ -343,7 +372,7 @@ impl Node {
             if self.child(cx, nodes, index)?.walk(cx, nodes, part.clone(), order, visit)? == Walk::Stop {
                 return Ok(Walk::Stop);
             }
-            self.evict(index, &part);
+            self.evict(cx, index, &part);
         }
         Ok(Walk::On)
     }
@@ -423,6 +452,7 @@ impl Node {
             data: left.data.split_off(start),
             ends: left.ends.drain(at..).map(|end| end - start as u32).collect(),
             children: left.children.split_off(at.min(left.children.len())),
+            visited: ALL,
             is_changed: true,
             paid_in: left.paid_in,
         };
@@ -458,10 +488,11 @@ impl Node {
                 nodes.remove(self.link(index));
                 self.remove(index..index + 1);
                 self.children.remove(index);
+                self.visited = ALL;
             } else if count > 0 {
                 self.add_to_count(index, -(count as i64));
             } else {
-                self.evict(index, &part);
+                self.evict(cx, index, &part);
             }
             Ok(())
         })?;
@@ -536,18 +567,42 @@ impl Node {
         cx: &mut Evaluation<'_>,
         nodes: &mut Nodes,
         owner: &KeyBuf,
-        stays_open: bool,
+        saving: Saving,
     ) -> Evaluated<()> {
-        for index in 0..self.children.len() {
+        let visited = std::mem::take(&mut self.visited);
+        for index in visited.start..visited.end.min(self.children.len()) {
             if let Some(mut child) = self.children[index].take_if(|child| child.is_changed) {
-                child.save_children(cx, nodes, owner, stays_open)?;
-                self.set_link(index, nodes.save(cx, owner, self.link(index), &child)?);
+                child.save_children(cx, nodes, owner, saving)?;
+                self.set_link(index, nodes.save(cx, owner, self.link(index), &child, saving)?);
                 child.is_changed = false;
                 child.paid_in = nodes.opening;
-                self.children[index] = stays_open.then_some(child);
+                self.children[index] = (saving != Saving::Free).then_some(child);
             }
         }
+        debug_assert!(
+            self.children.iter().flatten().all(|child| !child.is_changed),
+            "T2: every changed child is saved"
+        );
         Ok(())
+    }
+
+    /// Produces the effects of the nodes below this one that were saved at or after `since`. Returns `None` if one is not
+    /// in memory.
+    pub(super) fn encode_pending(
+        &self,
+        nodes: &Nodes,
+        since: Revision,
+        add: &mut dyn FnMut(Effect, Revision),
+    ) -> Option<()> {
+        for (index, child) in self.children.iter().enumerate() {
+            let link = self.link(index);
+            if link.revision >= since {
+                let child = child.as_ref()?;
+                add(nodes.effect(link, child)?, link.revision);
+                child.encode_pending(nodes, since, add)?;
+            }
+        }
+        Some(())
     }
 }
 

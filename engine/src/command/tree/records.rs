@@ -11,7 +11,7 @@
 
 use super::node::{Link, Node};
 use crate::command::encoding::varint;
-use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::evaluation::{Effect, Evaluated, Evaluation};
 use crate::command::sizes::CHUNK_LEN;
 use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, MAX_KEY_LEN, Stored};
 use crate::error::Fault;
@@ -19,6 +19,7 @@ use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::cell::Cell;
 use std::path::Path;
 
 /// Records are padded to a power of two up to this length, and beyond it to a multiple of it.
@@ -160,6 +161,17 @@ impl<'a> Head<'a> {
     }
 }
 
+/// What saving does with a changed node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Saving {
+    /// Produces its effect, and frees it.
+    Free,
+    /// Produces its effect, and keeps it in memory.
+    Keep,
+    /// Keeps it in memory. Its run produces the effect later.
+    Pending,
+}
+
 /// Reads and writes the nodes of one tree.
 #[derive(Default)]
 pub(super) struct Nodes {
@@ -170,12 +182,30 @@ pub(super) struct Nodes {
     /// The stored nodes that are no longer linked. Each has been loaded, so this replica has it.
     removed: Vec<u64>,
     /// How often the tree has been opened again while it stayed in memory.
-    pub(super) opening: u32,
+    pub(super) opening: u64,
+    /// An estimate of the bytes that the nodes take in memory. It ignores those that have been freed.
+    memory: Cell<usize>,
 }
 
 impl Nodes {
     pub(super) fn of(head: &Head<'_>) -> Nodes {
         Nodes { tree: head.tree, last_number: head.last_number, ..Nodes::default() }
+    }
+
+    pub(super) fn tree(&self) -> Option<TreeId> {
+        self.tree
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.memory.get()
+    }
+
+    pub(super) fn set_memory(&self, bytes: usize) {
+        self.memory.set(bytes);
+    }
+
+    pub(super) fn add_memory(&self, bytes: usize) {
+        self.memory.set(self.memory.get().saturating_add(bytes));
     }
 
     /// Reads the node that a link names, which must have this many levels.
@@ -187,6 +217,7 @@ impl Nodes {
         let node = node.filter(|(node, count)| (node.levels(), *count) == (levels, link.count));
         let (node, _) = node.ok_or_else(|| malformed(&name))?;
         cx.spend(Limit::Work, node.work())?;
+        self.add_memory(node.memory());
         Ok(node)
     }
 
@@ -197,17 +228,26 @@ impl Nodes {
     /// Deletes the removed nodes, and the anchor if `were_all`.
     pub(super) fn delete_removed(&mut self, cx: &mut Evaluation<'_>, were_all: bool) -> Evaluated<()> {
         let Some(tree) = self.tree else { return Ok(()) };
-        self.removed.drain(..).try_for_each(|number| cx.delete_record(tree.node(number).key().to_buf()))?;
+        std::mem::take(&mut self.removed)
+            .into_iter()
+            .try_for_each(|number| cx.delete_record(tree.node(number).key().to_buf()))?;
         if !were_all {
             return Ok(());
         }
-        *self = Nodes::default();
+        *self = Nodes { memory: self.memory.clone(), ..Nodes::default() };
         tree.require_anchor(cx)?;
         cx.delete_record(tree.anchor().to_buf())
     }
 
     /// Writes a node, and the anchor if it is the first. Returns the updated link.
-    pub(super) fn save(&mut self, cx: &mut Evaluation<'_>, owner: &KeyBuf, link: Link, node: &Node) -> Evaluated<Link> {
+    pub(super) fn save(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        owner: &KeyBuf,
+        link: Link,
+        node: &Node,
+        saving: Saving,
+    ) -> Evaluated<Link> {
         let tree = self.tree.unwrap_or_else(|| cx.new_tree_id());
         if self.tree.replace(tree).is_none() {
             tree.set_owner(cx, owner.as_key())?;
@@ -215,8 +255,17 @@ impl Nodes {
         self.last_number += u64::from(link.number == Link::UNSAVED);
         let number = if link.number == Link::UNSAVED { self.last_number } else { link.number };
         cx.spend(Limit::Work, node.work())?;
-        cx.put_record(tree.node(number).key().to_buf(), ValueType::String, padded(&[], node), 0)?;
+        match saving {
+            Saving::Pending => cx.pay_for_record(size_of::<NodeId>() + padded_len(node.encoded_len()))?,
+            _ => cx.put_record(tree.node(number).key().to_buf(), ValueType::String, padded(&[], node), 0)?,
+        }
         Ok(Link { number, revision: cx.context.revision, ..link })
+    }
+
+    /// Returns the effect that writes a pending node.
+    pub(super) fn effect(&self, link: Link, node: &Node) -> Option<Effect> {
+        let key = self.tree?.node(link.number).key().to_buf();
+        Some(Effect::Put { key, value_type: ValueType::String, value: padded(&[], node), expires_at_ms: 0 })
     }
 
     pub(super) fn encode_head(&self, elements: u64, data_len: u64, metadata: &[u8], root: &Node) -> Bytes {
@@ -231,9 +280,12 @@ impl Nodes {
     }
 }
 
+fn padded_len(len: usize) -> usize {
+    len.next_power_of_two().min(len.next_multiple_of(PADDING_STEP))
+}
+
 fn padded(start: &[u8], node: &Node) -> Bytes {
-    let len = start.len() + node.encoded_len();
-    let len = len.next_power_of_two().min(len.next_multiple_of(PADDING_STEP));
+    let len = padded_len(start.len() + node.encoded_len());
     let mut value = Vec::with_capacity(len);
     value.extend_from_slice(start);
     node.encode(&mut value);

@@ -20,7 +20,8 @@ fn with_keys(on: Environment, root: &str, count: u64) -> Engine {
     let options = EngineOptions { segments: 2, log_file_len: 128 << 10, max_value_len: 1000, ..Default::default() };
     let (engine, _) = Engine::open(on, Path::new(root), options).unwrap();
     (1..=count).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 300]));
-    let cut = engine.checkpoints().cut(Instance::new(count).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut =
+        engine.checkpoints().cut(Instance::new(count).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
     engine.checkpoint(&cut, false).unwrap();
     engine
 }

@@ -24,8 +24,10 @@ fn root() -> &'static Path {
 
 fn checkpoint(environment: &Environment, instance: u64) -> bool {
     let Ok((engine, opened)) = Engine::open(environment.clone(), root(), options()) else { return false };
-    let cut =
-        engine.checkpoints().cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine
+        .checkpoints()
+        .cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+        .unwrap();
     engine.checkpoint(&cut, true).is_ok()
 }
 
@@ -80,13 +82,10 @@ fn failed_rename_loses_no_checkpoint() {
         let (engine, opened) =
             Engine::open(Environment { disk: Arc::clone(&disk), ..environment.clone() }, root(), options()).unwrap();
         for number in instance.min(1)..=instance {
-            let cut = engine.checkpoints().cut(
-                Instance::new(number).unwrap(),
-                1_000,
-                opened.writer.end(),
-                Vec::new(),
-                Vec::new(),
-            );
+            let cut = engine
+                .checkpoints()
+                .cut(Instance::new(number).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+                .unwrap();
             assert_eq!(engine.checkpoint(&cut, false).is_err_and(|fault| !fault.is_transient()), is_final);
             let names = disk.list(&root().join("checkpoints")).unwrap();
             let counting = names.iter().filter(|name| !name.contains('.')).count();
@@ -107,13 +106,10 @@ fn checkpoint_removal_is_atomic() {
                 put(&engine, instance, &format!("k{instance}"), "v");
                 put(&engine, instance, "both", format!("{instance}"));
                 engine.checkpoints().images().refresh_images(0).unwrap();
-                let cut = engine.checkpoints().cut(
-                    Instance::new(instance).unwrap(),
-                    1_000,
-                    opened.writer.end(),
-                    Vec::new(),
-                    Vec::new(),
-                );
+                let cut = engine
+                    .checkpoints()
+                    .cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+                    .unwrap();
                 engine.checkpoint(&cut, true).unwrap();
             }
         },
@@ -133,7 +129,10 @@ fn pending_cut_keeps_its_files() {
     let (environment, _, _) = environment(1, 4 << 20);
     let (engine, opened) = Engine::open(environment.clone(), root(), options()).unwrap();
     let cut = |instance| {
-        engine.checkpoints().cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+        engine
+            .checkpoints()
+            .cut(Instance::new(instance).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+            .unwrap()
     };
     let flush =
         |instance| engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(instance)).unwrap();
@@ -164,8 +163,10 @@ fn replaced_file_keeps_only_checkpointed_data() {
         while engine.maintenance().maintain(&|_| ()).unwrap() {}
     };
     write(1, 1200);
-    let cut =
-        engine.checkpoints().cut(Instance::new(1200).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine
+        .checkpoints()
+        .cut(Instance::new(1200).unwrap(), 1_000, opened.writer.end(), Vec::new(), Vec::new())
+        .unwrap();
     let generations = || engine.store().segment_cuts().iter().map(|segment| segment.generation).collect::<Vec<_>>();
     let named: Vec<_> = cut.segments.iter().map(|segment| segment.generation).collect();
 
@@ -204,8 +205,10 @@ fn checkpoints_continue_during_backup() {
             };
             let number = 10 + taken.fetch_add(1, Ordering::Relaxed);
             put(engine, number, "k1", vec![number as u8; 300]);
-            let cut =
-                engine.checkpoints().cut(Instance::new(number).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+            let cut = engine
+                .checkpoints()
+                .cut(Instance::new(number).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new())
+                .unwrap();
             engine.checkpoint(&cut, false).unwrap();
             Ok(())
         })
@@ -213,7 +216,8 @@ fn checkpoints_continue_during_backup() {
     let environment = Environment { disk: looking, ..environment };
     let (opened, _) = Engine::open(environment.clone(), root(), options()).unwrap();
     (1..=9).for_each(|number| put(&opened, number, &format!("k{number}"), vec![1; 300]));
-    let cut = opened.checkpoints().cut(Instance::new(9).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut =
+        opened.checkpoints().cut(Instance::new(9).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
     opened.checkpoint(&cut, false).unwrap();
     let engine = engine.get_or_init(|| opened);
     let made = engine.backups().backup(Path::new("/backup")).unwrap();
@@ -232,7 +236,8 @@ fn acknowledged_backup_survives_power_cut() {
         let (environment, disk, _) = environment(seed, 4 << 20);
         let (engine, _) = Engine::open(environment.clone(), root(), options()).unwrap();
         put(&engine, 1, "k", vec![1; 300]);
-        let cut = engine.checkpoints().cut(Instance::new(1).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut =
+            engine.checkpoints().cut(Instance::new(1).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
         engine.checkpoint(&cut, false).unwrap();
         let backup = Path::new("/backups/of/today");
         engine.backups().backup(backup).unwrap();
@@ -249,8 +254,10 @@ fn held_checkpoint_is_not_replaced() {
     let (engine, opened) = Engine::open(environment, root(), options()).unwrap();
     put(&engine, 1, "k", vec![1; 300]);
     let checkpoint = |time_ms| {
-        let cut =
-            engine.checkpoints().cut(Instance::new(1).unwrap(), time_ms, opened.writer.end(), Vec::new(), Vec::new());
+        let cut = engine
+            .checkpoints()
+            .cut(Instance::new(1).unwrap(), time_ms, opened.writer.end(), Vec::new(), Vec::new())
+            .unwrap();
         engine.checkpoint(&cut, false).unwrap();
     };
     checkpoint(10);

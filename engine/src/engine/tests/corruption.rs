@@ -82,7 +82,7 @@ impl Fixture {
 
     fn checkpoint(&mut self) -> Result<(), Fault> {
         self.writes += 1;
-        let cut = self.engine.checkpoints().cut(at(self.writes), 1_000, self.log_end, Vec::new(), Vec::new());
+        let cut = self.engine.checkpoints().cut(at(self.writes), 1_000, self.log_end, Vec::new(), Vec::new()).unwrap();
         self.engine.checkpoint(&cut, false).map(drop)
     }
 

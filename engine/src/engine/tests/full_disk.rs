@@ -169,7 +169,8 @@ fn deletes_free_space_on_full_disk() {
         instance
     };
     let checkpoint = |at| {
-        let cut = engine.checkpoints().cut(Instance::new(at).unwrap(), 1, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut =
+            engine.checkpoints().cut(Instance::new(at).unwrap(), 1, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
         engine.checkpoint(&cut, false).unwrap();
     };
     let mut keys = 0;
@@ -226,7 +227,8 @@ fn low_space_startup_removes_obsolete_files_first() {
 fn oversized_backup_is_rejected_up_front() {
     let (engine, disk) = open(4);
     (1..=20).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100_000]));
-    let cut = engine.checkpoints().cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut =
+        engine.checkpoints().cut(Instance::new(20).unwrap(), 1_000, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
     engine.checkpoint(&cut, false).unwrap();
     let used = Faults::default().capacity - disk.free_bytes(Path::new("/")).unwrap();
     disk.set_faults(Faults { capacity: used + (5 << 20) + 100, ..Faults::default() });

@@ -71,7 +71,8 @@ fn cut_tracks_tombstone_gc_horizon() {
     assert!(tombstone_horizon(3600) <= 3500);
     engine.store().execute(&Command::from(DatabaseCommand::FlushAll), context(3601)).unwrap();
     assert_eq!(tombstone_horizon(3601), 3601);
-    let cut = engine.checkpoints().cut(Instance::new(3700).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new());
+    let cut =
+        engine.checkpoints().cut(Instance::new(3700).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new()).unwrap();
     engine.checkpoint(&cut, true).unwrap();
     drop((engine, opened));
     let engine = Arc::new(Engine::open(Environment::real(), &root, options()).unwrap().0);
@@ -132,7 +133,8 @@ impl Donor {
 
     fn checkpoint(&self) {
         let (engine, opened) = self.open.as_ref().unwrap();
-        let cut = engine.checkpoints().cut(at(self.executed()), 0, opened.writer.end(), Vec::new(), Vec::new());
+        let cut =
+            engine.checkpoints().cut(at(self.executed()), 0, opened.writer.end(), Vec::new(), Vec::new()).unwrap();
         engine.checkpoint(&cut, true).unwrap();
     }
 

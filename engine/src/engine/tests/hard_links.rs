@@ -30,13 +30,10 @@ fn interrupted_unsharing_leaves_directories_independent() {
             let (engine, opened) = open(root).unwrap();
             let found = get(&engine, "k0");
             (0..20).for_each(|key| put(&engine, instance, &format!("k{key}"), format!("{root} {instance}")));
-            let cut = engine.checkpoints().cut(
-                Instance::new(instance).unwrap(),
-                0,
-                opened.writer.end(),
-                Vec::new(),
-                Vec::new(),
-            );
+            let cut = engine
+                .checkpoints()
+                .cut(Instance::new(instance).unwrap(), 0, opened.writer.end(), Vec::new(), Vec::new())
+                .unwrap();
             engine.checkpoint(&cut, true).unwrap();
             found.map(|value| String::from_utf8(value).unwrap())
         };

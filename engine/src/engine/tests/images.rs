@@ -39,13 +39,10 @@ impl One {
     }
 
     fn cut(&self) -> Cut {
-        self.engine.checkpoints().cut(
-            Instance::new(self.writes).unwrap(),
-            1_000,
-            self.writer.end(),
-            Vec::new(),
-            Vec::new(),
-        )
+        self.engine
+            .checkpoints()
+            .cut(Instance::new(self.writes).unwrap(), 1_000, self.writer.end(), Vec::new(), Vec::new())
+            .unwrap()
     }
 }
 

@@ -86,13 +86,10 @@ impl Replica {
 
     fn cut(&self) -> crate::engine::Cut {
         let log_position = self.opened.writer.durable();
-        self.engine.checkpoints().cut(
-            instance(self.done),
-            1_000,
-            log_position,
-            PROXIES.to_vec(),
-            b"of this replica".to_vec(),
-        )
+        self.engine
+            .checkpoints()
+            .cut(instance(self.done), 1_000, log_position, PROXIES.to_vec(), b"of this replica".to_vec())
+            .unwrap()
     }
 
     fn checkpoint(&self) -> CheckpointInfo {
@@ -441,7 +438,7 @@ fn compaction_runs_concurrently_with_installs() {
     let commands = || {
         for round in 0..15 {
             let at = write(&[&donor], round);
-            let cut = donor.checkpoints().cut(at, 1_000, of_donor.writer.durable(), Vec::new(), Vec::new());
+            let cut = donor.checkpoints().cut(at, 1_000, of_donor.writer.durable(), Vec::new(), Vec::new()).unwrap();
             donor.checkpoint(&cut, false).unwrap();
             let incoming = receive(&receiver, &donor.checkpoints().newest_checkpoint().unwrap()).unwrap();
             receiver.checkpoint_receiver().install(incoming, of_receiver.writer.durable(), Vec::new()).unwrap();

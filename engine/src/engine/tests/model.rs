@@ -115,13 +115,11 @@ impl World {
             Between::Compact => self.compact(),
             Between::Cut => {
                 let end = self.writer.end();
-                let cut = self.engine.checkpoints().cut(
-                    instance(self.done.len()),
-                    self.now_ms(),
-                    end,
-                    Vec::new(),
-                    Vec::new(),
-                );
+                let cut = self
+                    .engine
+                    .checkpoints()
+                    .cut(instance(self.done.len()), self.now_ms(), end, Vec::new(), Vec::new())
+                    .unwrap();
                 self.cut = Some((cut, self.done.len(), self.records.clone()));
             }
             Between::Checkpoint => self.checkpoint(),

@@ -65,13 +65,11 @@ impl Rounds {
     }
 
     fn checkpoint(&self) {
-        let cut = self.engine.checkpoints().cut(
-            Instance::new(self.done).unwrap(),
-            0,
-            self.log_position,
-            Vec::new(),
-            Vec::new(),
-        );
+        let cut = self
+            .engine
+            .checkpoints()
+            .cut(Instance::new(self.done).unwrap(), 0, self.log_position, Vec::new(), Vec::new())
+            .unwrap();
         self.engine.checkpoint(&cut, false).unwrap();
     }
 

@@ -75,8 +75,11 @@ impl Bench {
 
     /// Takes a checkpoint and verifies it.
     pub(super) fn damage(&self) -> Vec<Fault> {
-        let cut =
-            self.engine.checkpoints().cut(self.context.revision.instance(), 0, self.log_end, Vec::new(), Vec::new());
+        let cut = self
+            .engine
+            .checkpoints()
+            .cut(self.context.revision.instance(), 0, self.log_end, Vec::new(), Vec::new())
+            .unwrap();
         self.engine.checkpoint(&cut, false).unwrap();
         verify(self.engine.environment(), Path::new("/data")).unwrap().damage
     }

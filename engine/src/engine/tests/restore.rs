@@ -94,7 +94,8 @@ fn with_backup(seed: u64) -> (Environment, SimDisk, Model) {
     write(0..30, "first");
     engine.checkpoints().images().refresh_images(0).unwrap();
     let done = write(20..40, "second");
-    let cut = engine.checkpoints().cut(instance(done), 1_000, opened.log_position, PROXIES.to_vec(), Vec::new());
+    let cut =
+        engine.checkpoints().cut(instance(done), 1_000, opened.log_position, PROXIES.to_vec(), Vec::new()).unwrap();
     engine.checkpoint(&cut, false).unwrap();
     copy_folder(&disk, &Manifest::folder(&data().join("checkpoints"), instance(done)), backup());
     (environment, disk, model)
@@ -131,7 +132,7 @@ fn restore_creates_independent_directory_at_backup_cut() {
     let names = disk.list(&Manifest::folder(&target().join("checkpoints"), instance(50))).unwrap();
     assert_eq!(names.iter().filter(|name| name.ends_with(".idx")).count(), 3, "{names:?}");
     put(&engine, 51, "new", "value");
-    let cut = engine.checkpoints().cut(instance(51), 2_000, opened.writer.end(), Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(instance(51), 2_000, opened.writer.end(), Vec::new(), Vec::new()).unwrap();
     engine.checkpoint(&cut, true).unwrap();
     drop((engine, opened));
     let engine = open(&environment, target()).unwrap();
@@ -150,7 +151,10 @@ fn server_made_backup_is_restored() {
         put(&engine, number + 1, &format!("k{number}"), vec![number as u8; 60_000 + number as usize]);
     }
     engine
-        .checkpoint(&engine.checkpoints().cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .checkpoint(
+            &engine.checkpoints().cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()).unwrap(),
+            false,
+        )
         .unwrap();
     // A data directory may contain only the engine's own files, even when reached through a symlink.
     std::os::unix::fs::symlink(root.join("log"), folder.path().join("link")).unwrap();
@@ -190,7 +194,10 @@ fn backup_and_restore_skip_bad_images() {
     (1..=40).for_each(|number| put(&engine, number, &format!("k{number}"), vec![1; 100]));
     engine.checkpoints().images().refresh_images(0).unwrap();
     engine
-        .checkpoint(&engine.checkpoints().cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .checkpoint(
+            &engine.checkpoints().cut(instance(40), 1_000, opened.writer.end(), Vec::new(), Vec::new()).unwrap(),
+            false,
+        )
         .unwrap();
     let an_image = |folder: &Path| {
         folder.join(environment.disk.list(folder).unwrap().iter().find(|name| name.ends_with(".idx")).unwrap())
@@ -252,7 +259,7 @@ proptest! {
             engine.checkpoints().images().refresh_images(0).unwrap();
         }
         let (last, log_end) = (instance(before.len()), opened.writer.end());
-        let cut = engine.checkpoints().cut(last, START_MS, log_end, PROXIES.to_vec(), Vec::new());
+        let cut = engine.checkpoints().cut(last, START_MS, log_end, PROXIES.to_vec(), Vec::new()).unwrap();
         engine.checkpoint(&cut, false).unwrap();
         copy_folder(&disk, &Manifest::folder(&data().join("checkpoints"), cut.instance), backup());
         // Writes after the cut are not part of the backup.

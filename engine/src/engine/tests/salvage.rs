@@ -163,7 +163,7 @@ impl Source {
 
     fn checkpoint(&mut self) -> Records {
         self.last += 1;
-        let cut = self.engine.checkpoints().cut(instance(self.last), 0, self.log_end, Vec::new(), Vec::new());
+        let cut = self.engine.checkpoints().cut(instance(self.last), 0, self.log_end, Vec::new(), Vec::new()).unwrap();
         self.engine.checkpoint(&cut, false).unwrap();
         records_of(&self.engine)
     }

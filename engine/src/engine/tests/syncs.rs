@@ -25,7 +25,8 @@ fn work(environment: &Environment) -> Result<(), Fault> {
         engine.log_files().prepare(writer.next_file())?;
         writer.append(FrameKind::Payload, &[&[7; 600_000]])?;
         writer.flush()?;
-        let cut = engine.checkpoints().cut(Instance::new(round).unwrap(), 0, writer.end(), Vec::new(), Vec::new());
+        let cut =
+            engine.checkpoints().cut(Instance::new(round).unwrap(), 0, writer.end(), Vec::new(), Vec::new()).unwrap();
         engine.checkpoint(&cut, false)?;
         while engine.maintenance().maintain(&|_| ())? {}
         engine.checkpoints().images().refresh_images(0)?;

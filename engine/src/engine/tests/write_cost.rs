@@ -39,7 +39,7 @@ impl Growing {
     /// Takes a checkpoint, and returns the bytes of the segment file that it had to write.
     fn checkpoint(&self) -> u64 {
         let (dirty, instance) = (self.disk.dirty_mapped_bytes(), Instance::new(self.keys).unwrap());
-        let cut = self.engine.checkpoints().cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut = self.engine.checkpoints().cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
         self.engine.checkpoint(&cut, false).unwrap();
         assert_eq!(self.disk.dirty_mapped_bytes(), 0);
         dirty

@@ -96,7 +96,10 @@ mod tests {
     }
 
     fn checkpoint(engine: &Engine) {
-        let cut = engine.checkpoints().cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+        let cut = engine
+            .checkpoints()
+            .cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new())
+            .unwrap();
         engine.checkpoint(&cut, false).unwrap();
     }
 

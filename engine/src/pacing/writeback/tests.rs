@@ -90,8 +90,11 @@ fn many_small_segments_cause_no_lasting_debt() {
 fn writes_during_pending_checkpoint_are_debt() {
     let mut filled = Filled::new();
     assert_eq!(filled.engine.debt().measure().checkpoint, 0);
-    let cut =
-        filled.engine.checkpoints().cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = filled
+        .engine
+        .checkpoints()
+        .cut(Instance::new(KEYS).unwrap(), 0, LogPosition::ZERO, Vec::new(), Vec::new())
+        .unwrap();
     (0..2).for_each(|_| filled.insert());
     assert!(filled.engine.debt().measure().checkpoint > 40);
     filled.engine.checkpoint(&cut, false).unwrap();
@@ -107,7 +110,7 @@ fn checkpoint_skips_data_already_on_disk() {
     filled.insert();
     let (dirty, before) = (filled.dirty(), filled.disk.written_back());
     let instance = Instance::new(filled.rounds * KEYS).unwrap();
-    let cut = filled.engine.checkpoints().cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = filled.engine.checkpoints().cut(instance, 0, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
     filled.engine.checkpoint(&cut, false).unwrap();
     let written = filled.disk.written_back() - before;
     assert!((dirty / 2..2 * dirty).contains(&written), "{written} bytes for {dirty}");

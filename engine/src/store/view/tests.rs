@@ -92,7 +92,9 @@ fn spaces_and_types_survive_restart_and_backup() {
     let (environment, ..) = environment(1, 4 << 20);
     let (engine, opened) = open(&environment, "/data");
     fill(&engine);
-    engine.checkpoint(&engine.checkpoints().cut(at(1), 0, opened.writer.end(), Vec::new(), Vec::new()), true).unwrap();
+    engine
+        .checkpoint(&engine.checkpoints().cut(at(1), 0, opened.writer.end(), Vec::new(), Vec::new()).unwrap(), true)
+        .unwrap();
     engine.backups().backup(Path::new("/backup")).unwrap();
     assert!(verify(&environment, Path::new("/backup")).unwrap().is_clean());
     drop((engine, opened));

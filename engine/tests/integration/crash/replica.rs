@@ -179,13 +179,12 @@ impl Replica {
     }
 
     pub fn cut(&mut self) {
-        self.cuts.push_back(self.engine.checkpoints().cut(
-            self.instance,
-            self.time_ms,
-            self.writer.end(),
-            Vec::new(),
-            Vec::new(),
-        ));
+        self.cuts.push_back(
+            self.engine
+                .checkpoints()
+                .cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new())
+                .unwrap(),
+        );
     }
 
     pub fn checkpoint(&mut self) -> Result<(), Fault> {
@@ -198,7 +197,11 @@ impl Replica {
     /// Shuts down gracefully. Returns `false` if the disk was too full for the final checkpoint.
     pub fn stop(self) -> Result<bool, Fault> {
         tolerate_full(self.engine.checkpoints().images().refresh_images(1000))?;
-        let cut = self.engine.checkpoints().cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new());
+        let cut = self
+            .engine
+            .checkpoints()
+            .cut(self.instance, self.time_ms, self.writer.end(), Vec::new(), Vec::new())
+            .unwrap();
         match self.engine.checkpoint(&cut, true) {
             Ok(_) => Ok(true),
             Err(fault) if fault.is_transient() => Ok(false),

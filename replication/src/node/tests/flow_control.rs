@@ -202,7 +202,7 @@ fn run_into_debt(cluster: &mut Cluster, number: u8) {
     let engine = &cluster.node(number).core.cx.engine;
     engine.debt().set_unit(1);
     // Everything that is written while this cut is pending counts.
-    engine.checkpoints().cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new());
+    engine.checkpoints().cut(Instance::ZERO, 0, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
 }
 
 #[test]

@@ -149,24 +149,3 @@ fn duplicate_batch_executes_once() {
         assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
     }
 }
-
-#[test]
-fn pool_groups_a_batch_only_if_its_commands_share_collections() {
-    let mut cluster = Cluster::new(1);
-    let engine = Arc::clone(&cluster.node(1).core.cx.engine);
-    let options = Options { workers: 3, parallelizer: Kind::Table, inline_below_ns: 0 };
-    let mut pool = Pool::start(&options, Arc::new(OnEngine::new(&engine))).unwrap();
-    for (instance, lists, handed_over) in [(100, 2, 0), (101, 100, 1)] {
-        let push = |number: i64| {
-            let operation = ListOperation::Push { side: Side::Left, elements: vec!["a".into()], only_if_exists: false };
-            let command = ListCommand::One { key: format!("{instance}/{}", number % lists).into(), operation }.into();
-            LocalCommand::ordered(command)
-        };
-        let (commands, mut done) = ((0..100).map(push).collect(), Vec::new());
-        let work = Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true };
-        pool.submit(work, |key| engine.store().hash(key));
-        pool.join(&mut done).unwrap();
-        assert_eq!(done[0].replies, Vec::from_iter((0..100).map(|number| Reply::Integer(number / lists + 1))));
-        assert_eq!((pool.handed_over(), engine.store().written_bytes()), (handed_over, engine.store().live_bytes()));
-    }
-}

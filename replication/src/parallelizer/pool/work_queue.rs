@@ -11,7 +11,7 @@
 
 use super::sync::{Condvar, Mutex, MutexGuard, now_ns};
 use super::{Batch, Done, learn_cost};
-use crate::parallelizer::work::{Executor, PREFETCH_COUNT};
+use crate::parallelizer::work::Executor;
 use crate::parallelizer::{self, BatchNumber, Footprints, Parallelizer, Unit};
 use skink_engine::error::Fault;
 use std::any::Any;
@@ -28,25 +28,20 @@ const TAKE_NS: u64 = 50_000;
 const TAKE_ALONE_NS: u64 = 10_000;
 
 /// A unit held by a worker.
-pub(super) struct Run {
+pub(super) struct HeldUnit {
     unit: Unit,
     batch: Arc<Batch>,
 }
 
-impl Run {
+impl HeldUnit {
     fn execute(&self, executor: &dyn Executor) -> Result<(), Fault> {
-        let commands = &self.batch.work.commands;
         let mut numbers = self.unit.commands().peekable();
         while let Some(first) = numbers.next() {
-            // Prefetch each run of consecutive commands.
             let mut end = first + 1;
-            while end - first < PREFETCH_COUNT && numbers.next_if_eq(&end).is_some() {
+            while numbers.next_if_eq(&end).is_some() {
                 end += 1;
             }
-            if end - first > 1 {
-                executor.prefetch(&commands[first..end]);
-            }
-            (first..end).try_for_each(|number| self.batch.execute(number, executor))?;
+            self.batch.execute(first..end, executor)?;
         }
         Ok(())
     }
@@ -77,9 +72,9 @@ struct State {
     /// The number of slots with incomplete commands.
     undone: usize,
     /// Units for the next worker that takes the lock.
-    offered: VecDeque<Run>,
+    offered: VecDeque<HeldUnit>,
     /// Units that hit a transient fault.
-    stalled: Vec<Run>,
+    stalled: Vec<HeldUnit>,
     stalled_by: Option<Fault>,
     /// A stall has been reported to the owner; no worker starts anything until the owner retries.
     is_held: bool,
@@ -159,23 +154,23 @@ impl State {
     }
 
     /// Takes up to `most` commands for a worker.
-    fn begin(&mut self, worker: usize, most: usize, runs: &mut VecDeque<Run>) {
+    fn begin(&mut self, worker: usize, most: usize, units: &mut VecDeque<HeldUnit>) {
         for unit in parallelizer::take(&mut *self.parallelizer, worker, most) {
             self.begun += unit.commands().len();
             let batch = Arc::clone(&Slot::of(&mut self.slots, unit.batch()).batch);
-            runs.push_back(Run { unit, batch });
+            units.push_back(HeldUnit { unit, batch });
         }
     }
 
     /// Fills `runs` for a worker.
-    fn take(&mut self, worker: usize, workers: usize, runs: &mut VecDeque<Run>) {
+    fn take(&mut self, worker: usize, workers: usize, units: &mut VecDeque<HeldUnit>) {
         if self.is_held {
             return;
         }
         // An offer holds at most one worker's share.
-        runs.append(&mut self.offered);
-        if runs.is_empty() {
-            self.begin(worker, self.share(workers), runs);
+        units.append(&mut self.offered);
+        if units.is_empty() {
+            self.begin(worker, self.share(workers), units);
         }
     }
 
@@ -209,8 +204,8 @@ impl State {
         }
     }
 
-    fn complete(&mut self, run: Run) {
-        let Run { unit, batch } = run;
+    fn complete(&mut self, held: HeldUnit) {
+        let HeldUnit { unit, batch } = held;
         // Drop this reference before the last command counts as complete, so that the slot then holds the only one.
         drop(batch);
         let count = unit.commands().len();
@@ -353,11 +348,11 @@ impl WorkQueue {
     }
 
     fn work_on(&self, worker: usize) {
-        let mut runs = VecDeque::new();
+        let mut units = VecDeque::new();
         let mut state = self.lock();
         while !state.is_closed && !state.has_failed {
-            state.take(worker, self.workers, &mut runs);
-            if runs.is_empty() {
+            state.take(worker, self.workers, &mut units);
+            if units.is_empty() {
                 state.asleep[worker] = true;
                 if state.stands_still() {
                     self.wake_owner(&state);
@@ -366,7 +361,7 @@ impl WorkQueue {
                 state.asleep[worker] = false;
                 continue;
             }
-            state = self.run(state, &mut runs);
+            state = self.run(state, &mut units);
             if state.undone == 0 {
                 self.wake_owner(&state);
             }
@@ -384,13 +379,13 @@ impl WorkQueue {
 
     /// Runs the owner as a worker until all submitted batches are executed or execution stalls.
     pub(super) fn work_along(&self) {
-        let mut runs = VecDeque::new();
+        let mut units = VecDeque::new();
         let mut state = self.lock();
         while state.undone > 0 && !state.has_failed {
             state.owner = Owner::Working;
-            state.take(self.workers - 1, self.workers, &mut runs);
-            if !runs.is_empty() {
-                state = self.run(state, &mut runs);
+            state.take(self.workers - 1, self.workers, &mut units);
+            if !units.is_empty() {
+                state = self.run(state, &mut units);
                 continue;
             }
             state.owner = Owner::Asleep;
@@ -403,29 +398,29 @@ impl WorkQueue {
     }
 
     /// Executes the units that a worker has taken.
-    fn run<'s>(&'s self, mut state: MutexGuard<'s, State>, runs: &mut VecDeque<Run>) -> MutexGuard<'s, State> {
+    fn run<'s>(&'s self, mut state: MutexGuard<'s, State>, units: &mut VecDeque<HeldUnit>) -> MutexGuard<'s, State> {
         // Start commands with dependents immediately and leave the waking to another thread. Never do so twice in a
         // row, or all awake threads could leave it to each other.
-        let is_awaited = runs.iter().any(|run| run.unit.is_awaited());
+        let is_awaited = units.iter().any(|held| held.unit.is_awaited());
         state.is_waking_left = is_awaited && !state.is_waking_left && state.is_another_awake(1);
         let wake = if state.is_waking_left { Wake::Nobody } else { state.offer(self.workers) };
         drop(state);
         self.wake(wake);
-        let outcome = self.execute(runs);
+        let outcome = self.execute(units);
         let mut state = self.lock();
-        let wake = self.settle(&mut state, outcome, runs);
+        let wake = self.settle(&mut state, outcome, units);
         self.wake(wake);
         state
     }
 
     /// Executes units in order. Units left in `runs` afterwards were not executed, or only partly.
-    fn execute(&self, runs: &mut VecDeque<Run>) -> Outcome {
+    fn execute(&self, units: &mut VecDeque<HeldUnit>) -> Outcome {
         let begin = now_ns();
-        let mut executed = Vec::with_capacity(runs.len());
+        let mut executed = Vec::with_capacity(units.len());
         let caught = catch_unwind(AssertUnwindSafe(|| {
-            while let Some(run) = runs.front() {
-                run.execute(&*self.executor)?;
-                executed.extend(runs.pop_front());
+            while let Some(held) = units.front() {
+                held.execute(&*self.executor)?;
+                executed.extend(units.pop_front());
             }
             Ok(())
         }));
@@ -437,24 +432,24 @@ impl WorkQueue {
     }
 
     /// Records the outcome of executing units.
-    fn settle(&self, state: &mut State, outcome: Outcome, runs: &mut VecDeque<Run>) -> Wake {
-        let commands = outcome.executed.iter().map(|run| run.unit.commands().len()).sum();
+    fn settle(&self, state: &mut State, outcome: Outcome, units: &mut VecDeque<HeldUnit>) -> Wake {
+        let commands = outcome.executed.iter().map(|held| held.unit.commands().len()).sum();
         state.cost_ns = learn_cost(state.cost_ns, outcome.elapsed_ns, commands);
         state.work_ns += outcome.elapsed_ns;
-        outcome.executed.into_iter().for_each(|run| state.complete(run));
+        outcome.executed.into_iter().for_each(|held| state.complete(held));
         match outcome.fault {
             Some(fault) if fault.is_transient() => {
-                state.stalled.extend(runs.pop_front());
+                state.stalled.extend(units.pop_front());
                 state.stalled_by = Some(fault);
                 // Offer the units that had not started to the next worker.
-                state.offered.extend(runs.drain(..));
+                state.offered.extend(units.drain(..));
                 // Units completed before the fault may have released work for other workers.
                 let has_work = !state.offered.is_empty() || state.parallelizer.binds_workers();
                 if state.has_sleepers() && has_work { state.wake_all() } else { Wake::Nobody }
             }
             Some(fault) => {
                 state.fail(fault);
-                runs.clear();
+                units.clear();
                 state.wake_all()
             }
             None if state.parallelizer.binds_workers() && state.has_sleepers() => state.wake_all(),
@@ -465,7 +460,7 @@ impl WorkQueue {
 
 /// The outcome of executing a worker's units.
 struct Outcome {
-    executed: Vec<Run>,
+    executed: Vec<HeldUnit>,
     fault: Option<Fault>,
     elapsed_ns: u64,
 }

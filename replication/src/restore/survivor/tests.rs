@@ -111,7 +111,8 @@ impl Fixture {
     /// Returns the folder of a new checkpoint.
     fn checkpoint(&self, instance: u64) -> PathBuf {
         let proxies = vec![ProxyPosition { proxy: 1, incarnation: 1, sequence: instance }];
-        let cut = self.engine.checkpoints().cut(at(instance), instance, self.writer.end(), proxies, Vec::new());
+        let cut =
+            self.engine.checkpoints().cut(at(instance), instance, self.writer.end(), proxies, Vec::new()).unwrap();
         self.engine.checkpoint(&cut, false).unwrap();
         Manifest::folder(&self.engine.directory().checkpoints(), at(instance))
     }

@@ -13,7 +13,7 @@ fn queued_later_cut_supersedes_earlier_one() {
     let (mut state, mut waiting) =
         (State { jobs: Vec::new(), is_closed: false }, vec![Box::new(drop) as CheckpointReply]);
     assert!(!state.leave_to_later(at(1), &mut waiting));
-    let cut = engine.checkpoints().cut(at(2), 1, LogPosition::ZERO, Vec::new(), Vec::new());
+    let cut = engine.checkpoints().cut(at(2), 1, LogPosition::ZERO, Vec::new(), Vec::new()).unwrap();
     state.jobs.push(BackgroundJob::Checkpoint { cut, replies: Vec::new(), turn: 2 });
     assert!(!state.leave_to_later(at(2), &mut waiting), "cuts at the same instance are abandoned together");
     assert!(state.leave_to_later(at(1), &mut waiting) && waiting.is_empty());

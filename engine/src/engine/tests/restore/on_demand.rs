@@ -69,7 +69,10 @@ fn checkpoint_copies_remaining_segments() {
     model.execute(&command, context);
     engine.store().execute(&command, context).unwrap();
     engine
-        .checkpoint(&engine.checkpoints().cut(instance(51), 1_000, opened.writer.end(), Vec::new(), Vec::new()), false)
+        .checkpoint(
+            &engine.checkpoints().cut(instance(51), 1_000, opened.writer.end(), Vec::new(), Vec::new()).unwrap(),
+            false,
+        )
         .unwrap();
     assert_eq!(engine.store().backup_backed_count(), 0);
     drop((engine, opened));
@@ -232,7 +235,7 @@ fn flush_during_restore_is_preserved() {
         assert_has(&engine, &model);
         assert!(pinned.read_key(b"key 1".into(), |it| it.is_some()).unwrap());
         drop(pinned);
-        let cut = engine.checkpoints().cut(instance(71), 1_000, opened.writer.end(), Vec::new(), Vec::new());
+        let cut = engine.checkpoints().cut(instance(71), 1_000, opened.writer.end(), Vec::new(), Vec::new()).unwrap();
         engine.checkpoint(&cut, false).unwrap();
         drop((engine, opened));
         assert_restored(&environment, &model, "after a flush");

@@ -1,4 +1,7 @@
-//! A view that layers a transaction's changes over the state.
+//! The write set: the uncommitted changes of a transaction, of a run, of the calls of a draft, or of a large call.
+//!
+//! It holds the latest change to each key, and turns those of one revision into the effects that the store commits. An
+//! [`Overlay`] shows them on top of the state.
 
 use crate::command::ClusterVersion;
 use crate::command::sizes::CHANGE_OVERHEAD;
@@ -10,7 +13,11 @@ use bytes::Bytes;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
 
+/// Returns whether a key has a version in the base.
+pub(super) type IsInBase<'a> = dyn Fn(Key<'_>) -> Result<bool, Fault> + 'a;
+
 /// The latest change to a key.
+#[derive(Clone)]
 struct Change {
     /// `None` deletes the key.
     put: Option<Put>,
@@ -19,16 +26,30 @@ struct Change {
     existed: Option<bool>,
 }
 
+#[derive(Clone)]
 struct Put {
     value_type: ValueType,
     value: Bytes,
     expires_at_ms: u64,
 }
 
+fn effect_of(key: KeyBuf, put: Option<Put>) -> Effect {
+    match put {
+        Some(Put { value_type, value, expires_at_ms }) => Effect::Put { key, value_type, value, expires_at_ms },
+        None => Effect::Delete { key },
+    }
+}
+
 impl Change {
     fn shown(&self) -> Option<Stored<'_>> {
         let &Put { value_type, ref value, expires_at_ms } = self.put.as_ref()?;
         Some(Stored { value_type, value, revision: self.revision, expires_at_ms })
+    }
+
+    /// Returns the effect, unless the key was created and deleted again.
+    fn into_effect(self, key: KeyBuf, is_in_base: &IsInBase<'_>) -> Result<Option<Effect>, Fault> {
+        let is_change = self.put.is_some() || self.existed.map_or_else(|| is_in_base(key.as_key()), Ok)?;
+        Ok(is_change.then(|| effect_of(key, self.put)))
     }
 
     fn value_len(&self) -> usize {
@@ -45,9 +66,9 @@ struct Changes {
     added: i64,
 }
 
-/// The changes of an overlay without its base, which need not stay locked between two commands.
+/// Uncommitted changes. The state below them, the *base*, need not stay locked between two commands.
 #[derive(Default)]
-pub(super) struct Layer {
+pub(super) struct WriteSet {
     /// The revision of the last flush, which hides the base.
     flushed_at: Option<Revision>,
     spaces: BTreeMap<Space, Changes>,
@@ -55,7 +76,7 @@ pub(super) struct Layer {
     records_len: u64,
 }
 
-impl Layer {
+impl WriteSet {
     /// Returns whether a key has a version, or `None` if that depends on the base.
     pub(super) fn contains(&self, key: Key<'_>) -> Option<bool> {
         let change = self.spaces.get(&key.space).and_then(|changes| changes.by_name.get(key.name));
@@ -80,60 +101,73 @@ impl Layer {
 
     /// Returns an overlay whose further changes have this revision.
     pub(super) fn over(self, base: &dyn View, revision: Revision) -> Overlay<'_> {
-        Overlay { settings: base.settings(), base: self.flushed_at.is_none().then_some(base), revision, layer: self }
+        Overlay { settings: base.settings(), base: self.flushed_at.is_none().then_some(base), revision, writes: self }
     }
 
     /// Returns the effects of the latest revision: one per key, in key order. A key that it has created and deleted
     /// again has none.
-    pub(super) fn into_effects(
-        self,
-        revision: Revision,
-        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
-    ) -> Result<Effects, Fault> {
+    pub(super) fn into_effects(self, revision: Revision, is_in_base: &IsInBase<'_>) -> Result<Effects, Fault> {
         let mut effects = Effects::from_iter((self.flushed_at == Some(revision)).then_some(Effect::Flush));
         effects.reserve_exact(self.spaces.values().map(|changes| changes.by_name.len()).sum());
         for (space, changes) in self.spaces {
             for (name, change) in changes.by_name.into_iter().filter(|(_, change)| change.revision == revision) {
-                let key = KeyBuf::new(space, name);
-                if let Some(Put { value_type, value, expires_at_ms }) = change.put {
-                    effects.push(Effect::Put { key, value_type, value, expires_at_ms });
-                } else if change.existed.map_or_else(|| is_in_base(key.as_key()), Ok)? {
-                    effects.push(Effect::Delete { key });
-                }
+                effects.extend(change.into_effect(KeyBuf::new(space, name), is_in_base)?);
             }
+        }
+        Ok(effects)
+    }
+
+    /// Visits the effect and the revision of the latest change to each key. There must have been no flush.
+    pub(super) fn for_each_change(self, visit: &mut impl FnMut(Effect, Revision)) {
+        for (space, changes) in self.spaces {
+            for (name, Change { put, revision, .. }) in changes.by_name {
+                visit(effect_of(KeyBuf::new(space, name), put), revision);
+            }
+        }
+    }
+
+    /// Like [`WriteSet::into_effects`], but keeps the changes for later revisions to see. `keys` are those that the
+    /// latest revision has changed, in any order and with repetitions. It must not have flushed.
+    pub(super) fn effects_on(&self, mut keys: Vec<KeyBuf>, is_in_base: &IsInBase<'_>) -> Result<Effects, Fault> {
+        keys.sort_unstable();
+        keys.dedup();
+        let mut effects = Effects::with_capacity(keys.len());
+        for key in keys {
+            let change = self.spaces[&key.space].by_name[&key.name].clone();
+            effects.extend(change.into_effect(key, is_in_base)?);
         }
         Ok(effects)
     }
 }
 
+/// A view of a write set on top of its base.
 pub(super) struct Overlay<'a> {
     /// `None` is the empty state, which a flush leaves.
     base: Option<&'a dyn View>,
     settings: Settings,
     revision: Revision,
-    layer: Layer,
+    writes: WriteSet,
 }
 
 impl<'a> Overlay<'a> {
     pub(super) fn new(base: &'a dyn View, revision: Revision) -> Self {
-        Layer::default().over(base, revision)
+        WriteSet::default().over(base, revision)
     }
 
     /// Returns an overlay on nothing, for commands on strings. Their effects and replies depend on no setting.
     pub(super) fn empty(revision: Revision) -> Self {
-        Overlay { base: None, settings: Settings::at(ClusterVersion::OLDEST), revision, layer: Layer::default() }
+        Overlay { base: None, settings: Settings::at(ClusterVersion::OLDEST), revision, writes: WriteSet::default() }
     }
 
-    pub(super) fn into_layer(self) -> Layer {
-        self.layer
+    pub(super) fn into_writes(self) -> WriteSet {
+        self.writes
     }
 
     pub(super) fn apply(&mut self, effects: Effects) -> Result<(), Fault> {
-        effects.into_iter().try_for_each(|effect| self.apply_one(effect).map(drop))
+        effects.into_iter().try_for_each(|effect| self.apply_one(effect))
     }
 
-    /// Applies an effect. Returns whether its key had a version, or `None` if only the base knows that.
-    pub(super) fn apply_one(&mut self, effect: Effect) -> Result<Option<bool>, Fault> {
+    fn apply_one(&mut self, effect: Effect) -> Result<(), Fault> {
         let (KeyBuf { space, name }, put) = match effect {
             Effect::Put { key, value_type, value, expires_at_ms } => {
                 (key, Some(Put { value_type, value, expires_at_ms }))
@@ -141,13 +175,13 @@ impl<'a> Overlay<'a> {
             Effect::Delete { key } => (key, None),
             Effect::Flush => {
                 self.base = None;
-                self.layer = Layer { flushed_at: Some(self.revision), ..Layer::default() };
-                return Ok(None);
+                self.writes = WriteSet { flushed_at: Some(self.revision), ..WriteSet::default() };
+                return Ok(());
             }
         };
         // No command counts the other internal spaces.
         let is_counted = space.is_database() || space == Space::DELIVERIES;
-        let changes = self.layer.spaces.entry(space).or_default();
+        let changes = self.writes.spaces.entry(space).or_default();
         let entry = changes.by_name.entry(name);
         let existed = match (&entry, self.base) {
             (Entry::Occupied(earlier), _) => Some(earlier.get().put.is_some()),
@@ -162,20 +196,20 @@ impl<'a> Overlay<'a> {
         match &entry {
             Entry::Occupied(earlier) if earlier.get().revision == self.revision => {
                 change.existed = earlier.get().existed;
-                self.layer.memory -= earlier.get().value_len();
-                self.layer.records_len -= record_len(earlier.key().len(), earlier.get().value_len());
+                self.writes.memory -= earlier.get().value_len();
+                self.writes.records_len -= record_len(earlier.key().len(), earlier.get().value_len());
             }
-            _ => self.layer.memory += CHANGE_OVERHEAD + entry.key().len(),
+            _ => self.writes.memory += CHANGE_OVERHEAD + entry.key().len(),
         }
-        self.layer.memory += change.value_len();
-        self.layer.records_len += record_len(entry.key().len(), change.value_len());
+        self.writes.memory += change.value_len();
+        self.writes.records_len += record_len(entry.key().len(), change.value_len());
         entry.insert_entry(change);
-        Ok(existed)
+        Ok(())
     }
 
-    /// See [`Layer::into_effects`].
+    /// See [`WriteSet::into_effects`].
     pub(super) fn into_effects(self) -> Result<Effects, Fault> {
-        self.layer.into_effects(self.revision, |key| self.base.map_or(Ok(false), |base| base.contains(key)))
+        self.writes.into_effects(self.revision, &|key| self.base.map_or(Ok(false), |base| base.contains(key)))
     }
 
     /// Returns the number of keys of a space that have been written or deleted.
@@ -185,7 +219,7 @@ impl<'a> Overlay<'a> {
 
     fn changes(&self, space: Space) -> &Changes {
         static NONE: Changes = Changes { by_name: BTreeMap::new(), added: 0 };
-        self.layer.spaces.get(&space).unwrap_or(&NONE)
+        self.writes.spaces.get(&space).unwrap_or(&NONE)
     }
 
     fn in_base(&self, key: Key<'_>) -> Result<Option<Stored<'a>>, Fault> {

@@ -51,6 +51,12 @@ impl fmt::Display for Instance {
 pub struct Revision(u64);
 
 impl Revision {
+    /// Returns whether it is at most a few instances before `later`. A key that is written again so soon is *hot*.
+    pub(crate) fn is_shortly_before(self, later: Revision) -> bool {
+        const INSTANCES: u64 = 4;
+        later.instance().get().checked_sub(self.instance().get()).is_some_and(|distance| distance <= INSTANCES)
+    }
+
     const INDEX_BITS: u32 = 16;
     /// The most commands in a batch.
     pub const MAX_BATCH_COMMANDS: usize = 1 << Self::INDEX_BITS;

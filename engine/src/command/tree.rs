@@ -71,6 +71,8 @@ pub(super) struct Tree {
     expires_at_ms: u64,
     /// The revision of the owner's record, if it has a visible one.
     revision: Option<Revision>,
+    /// Whether it had just been written when it was decoded. A small collection is kept resident only then.
+    is_hot: bool,
     metadata: Vec<u8>,
     len: u64,
     data_len: u64,
@@ -107,6 +109,7 @@ impl Tree {
             value_type,
             expires_at_ms: 0,
             revision: None,
+            is_hot: false,
             metadata: Vec::new(),
             len: 0,
             data_len: 0,
@@ -125,6 +128,7 @@ impl Tree {
         Ok(Tree {
             expires_at_ms: stored.expires_at_ms,
             revision: Some(stored.revision),
+            is_hot: stored.revision.is_shortly_before(cx.context.revision),
             metadata: head.metadata.to_vec(),
             len,
             data_len: head.data_len,

@@ -129,7 +129,9 @@ impl Guard<'_> {
             }
             None => {
                 let is_alike = |old: &Head| (old.value_type, old.expires_at_ms, old.has_nodes) == counted(content);
-                let stored = self.installed().newest(hash, key)?.map(|record| record.head);
+                // A head that is rarely written would only be copied once more.
+                let is_hot = |old: &Head| key.space == Space::NODES || old.revision.is_shortly_before(content.revision);
+                let stored = self.installed().newest(hash, key)?.map(|record| record.head).filter(is_hot);
                 let Some(stored) = stored.filter(|old| old.kind == Kind::Put && is_alike(old)) else {
                     return Ok(false);
                 };

@@ -98,7 +98,7 @@ impl ResidentTrees {
     /// Keeps the trees of a command. Each must be unchanged, or its effects must have been committed.
     pub(crate) fn keep(&self, trees: OpenTrees) {
         let max_tree_memory = self.max_shard_memory / 2;
-        for mut tree in trees.into_trees() {
+        for mut tree in trees.into_trees().filter(|tree| tree.is_hot || !tree.root.is_leaf()) {
             if tree.memory() > max_tree_memory {
                 tree.evict_leaves();
                 // Otherwise the next eviction would follow too soon.

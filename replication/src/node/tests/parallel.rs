@@ -149,3 +149,22 @@ fn duplicate_batch_executes_once() {
         assert_eq!(count.unwrap(), b"1", "O3 at replica {number}");
     }
 }
+
+#[test]
+fn batch_with_hot_collections_uses_the_workers() {
+    let mut cluster = Cluster::new(1);
+    let engine = Arc::clone(&cluster.node(1).core.cx.engine);
+    let options = Options { workers: 3, parallelizer: Kind::Table, inline_below_ns: 0 };
+    let mut pool = Pool::start(&options, Arc::new(OnEngine::new(&engine))).unwrap();
+    let push = |number: i64| {
+        let operation =
+            ListOperation::Push { side: Side::Left, elements: vec![vec![0; 100].into()], only_if_exists: false };
+        LocalCommand::ordered(ListCommand::One { key: format!("list {}", number / 100).into(), operation }.into())
+    };
+    let (commands, mut done) = ((0..300).map(push).collect(), Vec::new());
+    let work = Work { instance: Instance::new(100).unwrap(), time_ms: 0, commands, is_awaited: true };
+    pool.submit(work, |key| engine.store().hash(key));
+    pool.join(&mut done).unwrap();
+    assert_eq!(done[0].replies, Vec::from_iter((0..300).map(|number| Reply::Integer(number % 100 + 1))));
+    assert_eq!(pool.handed_over(), 1);
+}

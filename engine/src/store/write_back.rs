@@ -11,7 +11,7 @@ use crate::key::SegmentId;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The bytes that all segments together may defer, before scaling to the memory budget. A pin, or a cut that was not
-/// prepared, writes them back at once, which takes about two milliseconds per MiB.
+/// prepared, writes them back at once.
 const MAX_DEFERRED_LEN: usize = 16 << 20;
 /// The most for one segment. A command that exceeds it writes back half as much.
 const MAX_PER_SEGMENT: u64 = 256 << 10;

@@ -129,8 +129,8 @@ pub(crate) fn evaluate_locally(
     Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
 }
 
-/// Like [`evaluate`], but also returns the units of [work](Limit::Work) done. `trees` are those that earlier commands on
-/// this state have left open.
+/// Like [`evaluate`], but also returns the units of [work](Limit::Work) done. `trees` are those that earlier commands
+/// on this state have left open.
 pub(crate) fn evaluate_with_work(
     command: &Command,
     view: &dyn View,

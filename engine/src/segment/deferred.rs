@@ -4,7 +4,8 @@
 //! microseconds. A segment keeps only the latest one of each key, and readers get it from the [`Guard`].
 //!
 //! - **W1.** A deferred version replaces a stored one with the same type and expiry, and names a tree if that one does.
-//!   Creation, deletion and any other change are written through, so the index, the counts and the tombstones are exact.
+//!   Creation, deletion and any other change are written through, so the index, the counts and the tombstones are
+//!   exact.
 //! - **W2.** The file has space reserved for all deferred versions (S4), so a write-back cannot find the disk full.
 //! - **W3.** Whatever reads revisions or values from the file begins with a write-back: a cut, a pin, a walk over the
 //!   keys, and a hand-off's receiver. At any other time, a write-back changes nothing that a command can observe.

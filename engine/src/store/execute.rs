@@ -179,7 +179,8 @@ impl Store {
         Ok(outcome.reply)
     }
 
-    /// Like [`with_nodes`], with the command's resident trees. Also returns the trees that the last attempt leaves open.
+    /// Like [`with_nodes`], with the command's resident trees. Also returns the trees that the last attempt leaves
+    /// open.
     #[inline]
     fn with_trees<T>(
         &self,

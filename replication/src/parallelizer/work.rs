@@ -81,8 +81,8 @@ pub trait Executor: Sync {
     /// A storage fault. The caller must stop.
     fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
 
-    /// Executes none or more of the next commands as a [run](skink_engine::engine::Store::execute_run), and returns their
-    /// replies.
+    /// Executes none or more of the next commands as a [run](skink_engine::engine::Store::execute_run), and returns
+    /// their replies.
     ///
     /// # Errors
     /// A storage fault. None of the commands has been executed.

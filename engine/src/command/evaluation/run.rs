@@ -1,8 +1,8 @@
 //! A run: consecutive commands on one collection, which change its tree in place and encode each node only once.
 //!
-//! Each command numbers its nodes, gives them its revision and pays for them as always, but leaves them *pending* in the
-//! tree. Its other effects go to a write set. The run then commits as a whole, each record with its own revision, so
-//! the state is that of executing the commands singly (E1).
+//! Each command numbers its nodes, gives them its revision and pays for them as always, but leaves them *pending* in
+//! the tree. Its other effects go to a write set. The run then commits as a whole, each record with its own revision,
+//! so the state is that of executing the commands singly (E1).
 //!
 //! A run is only an attempt. It rejects a command that fails or does anything but change that tree. If that loses
 //! pending nodes, the run is dropped, which leaves no trace (E3), and its commands are evaluated again.

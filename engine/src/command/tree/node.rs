@@ -94,7 +94,8 @@ pub(super) struct Node {
     ends: Vec<u32>,
     /// In a branch, each entry's child if it is in memory.
     children: Vec<Option<Box<Node>>>,
-    /// Includes the indexes of all changed children. Saving looks at no others, because each look misses the CPU's cache.
+    /// Includes the indexes of all changed children. Saving looks at no others, because each look misses the CPU's
+    /// cache.
     visited: Range<usize>,
     /// Whether it must be saved. If so, its parent must be saved too.
     pub(super) is_changed: bool,
@@ -586,8 +587,8 @@ impl Node {
         Ok(())
     }
 
-    /// Produces the effects of the nodes below this one that were saved at or after `since`. Returns `None` if one is not
-    /// in memory.
+    /// Produces the effects of the nodes below this one that were saved at or after `since`. Returns `None` if one is
+    /// not in memory.
     pub(super) fn encode_pending(
         &self,
         nodes: &Nodes,

@@ -1,4 +1,5 @@
-//! Resident trees, runs, deferred versions and drafted write sets must leave exactly the state that plain evaluation does.
+//! Resident trees, runs, deferred versions and drafted write sets must leave exactly the state that plain evaluation
+//! does.
 //!
 //! The reference decodes every tree and writes every record for each command, as release 0.4.0 does.
 
@@ -179,7 +180,8 @@ proptest! {
         let mut replicas = [Policy::Never, Policy::Random(seed)].map(Replica::open);
         for (steps, instance) in steps.chunks(batch_len).zip(1..) {
             let mut commands: Vec<&Command> = steps.iter().flat_map(|step| step.command.parts()).collect();
-            commands.sort_by_key(|command| (command.run_key(), format!("{:?}", std::mem::discriminant(&command.action))));
+            let family = |command: &Command| format!("{:?}", std::mem::discriminant(&command.action));
+            commands.sort_by_key(|command| (command.run_key(), family(command)));
             let batch = batch_of(instance, steps[0].context.now_ms, commands.into_iter().cloned());
             let expected = (reference.execute(&batch), reference.state(), reference.messages(instance));
             for replica in &mut replicas {
@@ -195,7 +197,10 @@ proptest! {
         let commands = moves.into_iter().map(|(kind, is_left, count)| {
             let side = if is_left { Side::Left } else { Side::Right };
             on_list("list", match kind {
-                0..12 => ListOperation::Push { side, elements: vec!["element".into(); count as usize + 1], only_if_exists: false },
+                0..12 => {
+                    let elements = vec!["element".into(); count as usize + 1];
+                    ListOperation::Push { side, elements, only_if_exists: false }
+                }
                 12..17 => ListOperation::Pop { side, count: Some(count) },
                 17..19 => ListOperation::Set { index: Some(count as i64), element: "other".into() },
                 19..21 => ListOperation::Remove { element: "other".into(), count: 0 },

@@ -11,14 +11,14 @@ use crate::key::SegmentId;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The bytes that all segments together may defer, before scaling to the memory budget. A pin, or a cut that was not
-/// prepared, writes them back at once.
-const MAX_DEFERRED_LEN: usize = 16 << 20;
+/// prepared, writes them back at once, while other writes wait. Four times as much saves no measurable CPU time.
+const MAX_DEFERRED_LEN: usize = 4 << 20;
 /// The most for one segment. A command that exceeds it writes back half as much.
 const MAX_PER_SEGMENT: u64 = 256 << 10;
 /// Before a cut, the limit is one part in this many.
-const PART_BEFORE_CUT: u64 = 16;
+const PART_BEFORE_CUT: u64 = 4;
 /// [`Store::prepare_cut`] returns after about this many bytes.
-const SLICE_LEN: u64 = 1 << 20;
+const SLICE_LEN: u64 = 512 << 10;
 
 /// The bytes that one segment may defer.
 pub(super) struct DeferralLimit {

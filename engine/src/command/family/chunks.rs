@@ -88,6 +88,7 @@ fn is_worth_chunking(cx: &Evaluation<'_>, len: usize) -> bool {
 }
 
 fn put_chunked(cx: &mut Evaluation<'_>, key: &Bytes, value: Cow<'_, [u8]>, expires_at_ms: u64) -> Evaluated<()> {
+    cx.check_value_len(value.len() as u64)?;
     cx.on_chunks(|cx| {
         let (chunk_len, mut metadata) = (chunk_len(cx.context.max_value_len), Vec::new());
         varint::put(&mut metadata, chunk_len as u64);

@@ -207,6 +207,8 @@ impl World {
     fn check_all(&self) {
         let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
         check(&self.model, 0, |command| self.engine.store().execute(command, context).unwrap());
+        // S3 holds for the files after a write-back.
+        self.engine.store().write_back_for_cut().unwrap();
         assert_eq!(
             self.engine.store().segment_cuts().iter().map(|cut| cut.totals).collect::<Vec<_>>(),
             self.totals(&self.records)

@@ -86,6 +86,7 @@ impl Bench {
 
     /// Returns the bytes of the segment files after maintenance.
     fn file_bytes(&self) -> u64 {
+        self.engine.store().write_back_for_cut().unwrap();
         while self.engine.maintenance().maintain(&|_| ()).unwrap() {}
         self.engine.store().file_bytes()
     }
@@ -222,7 +223,7 @@ fn disk_use_of_a_queue_levels_off() {
                 bench.run(ListCommand::One { key: "queue".into(), operation });
             }
             bench.reap(2000);
-            let (live, files) = (bench.engine.store().live_bytes(), bench.file_bytes());
+            let (files, live) = (bench.file_bytes(), bench.engine.store().live_bytes());
             assert!(live <= 130 * backlog as u64 && files < 400_000, "round {round}: {live} bytes of {files}");
         }
     }

@@ -484,8 +484,8 @@ fn memory_is_bounded_and_a_cut_is_prepared_in_slices() {
     }
     assert!((2 << 20..=4 << 20).contains(&peak.0) && peak.1 <= 12 << 20, "{peak:?}");
     assert!(!store.prepare_cut().unwrap());
-    assert!((0..4).any(|_| store.prepare_cut().unwrap()));
-    assert!(store.deferred_bytes() <= 256 << 10);
+    assert!((0..8).any(|_| store.prepare_cut().unwrap()));
+    assert!(store.deferred_bytes() <= 1 << 20);
 }
 
 /// Each writer keeps the two lists of its own at the same length, which a reader must never see otherwise.

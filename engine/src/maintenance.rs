@@ -197,15 +197,13 @@ impl Maintenance {
     }
 
     /// [Scrubs](Store::scrub) a segment, and verifies its index images in the retained checkpoints, which only a
-    /// restart would read. [`Maintenance::maintain`] replaces those that are corrupt. Also verifies the segment's
-    /// share of the archive.
+    /// restart would read. [`Maintenance::maintain`] replaces those that are corrupt.
     ///
     /// # Errors
     /// Those of [`Store::scrub`].
     pub fn scrub(&self, segment: usize) -> Result<(), Fault> {
         self.store.scrub(segment)?;
         self.checkpoints.scrub_images(self.store.segments()[segment].id());
-        self.archive.scrub(self.store.segments()[segment].id());
         Ok(())
     }
 

@@ -71,6 +71,8 @@ pub struct Archive {
     pins: Arc<()>,
     /// The segments to verify ahead of the scrubber.
     suspects: Mutex<BTreeSet<SegmentId>>,
+    /// See [`Archive::take_gaps`].
+    gaps: Mutex<Vec<Fault>>,
 }
 
 struct Upkeep {
@@ -103,8 +105,8 @@ impl Archive {
         checkpoints: Arc<Checkpoints>,
     ) -> Archive {
         let folder = data.directory.archive();
-        let (retention, timeline, upkeep, is_read, pins, suspects) = Default::default();
-        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins, suspects }
+        let (retention, timeline, upkeep, is_read, pins, suspects, gaps) = Default::default();
+        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins, suspects, gaps }
     }
 
     /// Sets how far back restores must reach. With `None`, the default, an existing archive neither grows nor expires.
@@ -200,6 +202,7 @@ impl Archive {
             {
                 tracing::warn!(%fault, "failed to maintain the archive");
             }
+            self.note_gap(fault);
         }
         if let Err(fault) = self.remove_covered(&mut timeline.spans) {
             tracing::warn!(%fault, "failed to remove redundant files of the archive");

@@ -143,6 +143,7 @@ pub(crate) fn start(
             reaper: Reaper::new(),
             scrub_segment: 0,
             scrub_due: Instant::now(),
+            archive_turn: None,
             space: SpaceWatch::new(Instant::now()),
             has_more_work: false,
             uninstallable: 0,
@@ -174,6 +175,8 @@ struct Worker {
     reaper: Reaper,
     scrub_segment: usize,
     scrub_due: Instant,
+    /// The last turn of the scrubber in the archive.
+    archive_turn: Option<u64>,
     space: SpaceWatch,
     /// The number of segments that failed to install in the last attempt.
     uninstallable: usize,

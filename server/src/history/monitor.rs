@@ -58,6 +58,9 @@ impl Monitor {
             self.checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
             record(Kind::Checkpoint, format!("durable at instance {}", self.checkpoint));
         }
+        for fault in replica.engine().archive().take_gaps() {
+            record(Kind::Backup, format!("the restorable history has a gap: {}", fault.without_advice()));
+        }
         let repairs = replica.repairs();
         if repairs != self.repairs && history.record_once(repairs.repairs().flat_map(repair_events)) {
             self.repairs = repairs;

@@ -11,6 +11,8 @@ use std::path::Path;
 
 /// The suffix of a corrupt span. It stays for inspection until its history expires.
 pub(super) const SET_ASIDE: &str = ".damaged";
+/// The most gaps that wait to be taken. The log has all of them.
+const MAX_GAPS: usize = 64;
 
 impl Archive {
     /// Asks maintenance to verify a segment in the bases soon. They may share the file that a repair has replaced.
@@ -18,14 +20,27 @@ impl Archive {
         self.suspects.lock().insert(id);
     }
 
+    /// Takes the corruption that startup and the scrubber have set aside since the previous call. Backups report their
+    /// own.
+    pub fn take_gaps(&self) -> Vec<Fault> {
+        std::mem::take(&mut self.gaps.lock())
+    }
+
+    pub(super) fn note_gap(&self, fault: Fault) {
+        let mut gaps = self.gaps.lock();
+        if gaps.len() < MAX_GAPS {
+            gaps.push(fault);
+        }
+    }
+
     /// Verifies one segment's share of the archive: its file in each base, and some of the spans.
-    pub(crate) fn scrub(&self, id: SegmentId) {
+    pub fn scrub(&self, id: SegmentId) {
         self.ensure_read();
         let (timeline, segments) = (self.timeline(), self.store.segments().len() as u64);
         let bases = timeline.bases.iter().map(|base| (&base.folder, self.verify_segment(base, id)));
         let spans = timeline.spans.iter().filter(|span| span.extent.to.instance.get() % segments == id.index() as u64);
         for (part, result) in bases.chain(spans.map(|span| (&span.path, span.verify(self.data.disk()).map(drop)))) {
-            if let Err(fault) = result.or_else(|fault| self.set_aside(part, fault).map(drop)) {
+            if let Err(fault) = result.or_else(|fault| self.set_aside(part, fault).map(|fault| self.note_gap(fault))) {
                 tracing::warn!(%fault, "failed to verify the archive");
             }
         }
@@ -62,7 +77,6 @@ impl Archive {
                 timeline.spans.retain(|span| span.path != part);
             });
             upkeep.considered = None;
-            upkeep.has_garbage = true;
             self.rename_corrupt(part)?;
             self.retention().map_or(Ok(()), |retention| self.consider_base(upkeep, retention))
         });

@@ -239,8 +239,7 @@ fn corrupt_span_fails_one_merge_and_loses_no_other_span() {
 #[test]
 fn corrupt_parts_are_set_aside_without_a_backup() {
     let scrub = |replica: &Replica| {
-        let segments = 0..replica.engine.store().segments().len();
-        segments.for_each(|index| replica.engine.maintenance().scrub(index).unwrap());
+        replica.engine.store().segments().iter().for_each(|segment| replica.engine.archive().scrub(segment.id()));
     };
     let replica = Replica::new(1).with_long_retention();
     replica.hours(3, 1000);
@@ -248,7 +247,7 @@ fn corrupt_parts_are_set_aside_without_a_backup() {
     assert_eq!(replica.ranges(), [(0, 3)]);
     replica.disk.flip_bit(&replica.engine.archive().timeline().spans[1].path, 500, 0).unwrap();
     scrub(&replica);
-    assert_eq!(replica.ranges(), [(0, 1), (3, 3)]);
+    assert_eq!((replica.ranges(), replica.engine.archive().take_gaps().len()), (vec![(0, 1), (3, 3)], 1));
     assert!(replica.damage("/data").is_empty());
 
     let span = replica.disk.open(&replica.engine.archive().timeline().spans[0].path, Open::ReadWrite).unwrap();

@@ -4,15 +4,31 @@
 use super::Worker;
 use crate::runtime::Job;
 use skink_engine::error::Fault;
+use skink_engine::key::SegmentId;
 use std::time::{Duration, Instant};
 
+/// The time for one pass over the archive. It can be much larger than the state, and no request depends on it.
+const ARCHIVE_PASS_MS: u64 = 24 * 60 * 60 * 1000;
+
 impl Worker {
+    /// Verifies a segment's share of the archive if its turn has come. The turns follow the clock, so that restarts do
+    /// not keep the later ones from being reached.
+    fn scrub_archive(&mut self) {
+        let engine = &self.shared.engine;
+        let segments = engine.store().segment_count() as u64;
+        let turn = engine.environment().clock.now_ms() / (ARCHIVE_PASS_MS / segments);
+        if self.archive_turn.replace(turn).is_some_and(|last| last != turn) {
+            engine.archive().scrub(SegmentId((turn % segments) as u16));
+        }
+    }
+
     /// Verifies the next segment if one is due, so that corruption is found while other copies exist to repair it from.
     pub(super) fn scrub(&mut self) -> Result<(), Fault> {
         let rate = self.shared.options.scrub_bytes_per_second;
         if rate == 0 || Instant::now() < self.scrub_due {
             return Ok(());
         }
+        self.scrub_archive();
         let engine = &self.shared.engine;
         let segment = self.scrub_segment % engine.store().segment_count();
         self.scrub_segment = segment + 1;

@@ -3,6 +3,7 @@
 
 use crate::operations::Request;
 use crate::random::Random;
+use crate::random_commands::PREFIX;
 use bytes::Bytes;
 use proptest::strategy::{BoxedStrategy, Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
@@ -23,6 +24,13 @@ thread_local! {
 
 /// Generates a command, a pipeline or a transaction, on collections of one type.
 pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
+    // A change to a string of 512 bytes or more chunks it. Only these runs have a reaper, and hand-offs that are fast
+    // enough for trees. The other random commands then meet the string.
+    if number % 16 == 1 {
+        let (key, offset, bytes) = (format!("{PREFIX}0").into(), random.between(100, 2000), number.to_string().into());
+        let command = StringCommand::WritePart { key, offset, bytes }.into();
+        return Request { tracked: None, commands: vec![LocalCommand::ordered(command)] };
+    }
     let mut family = FAMILIES.with(|all| all[random.below(all.len() as u64) as usize].clone());
     if number.is_multiple_of(8) {
         family = ROWS.with(Clone::clone);

@@ -14,7 +14,7 @@ use skink_engine::key::{KeyBuf, Space};
 use skink_engine::testing::model::Model;
 use skink_engine::testing::strategies::databases;
 
-const PREFIX: &str = "assorted/";
+pub const PREFIX: &str = "assorted/";
 const KEYS: u64 = 6;
 
 /// A command generator. Conditions are taken from `known`, as if the client had just read those values.
@@ -116,11 +116,6 @@ impl<'a> RandomCommands<'a> {
 
     fn write(&mut self) -> Command {
         let (key, value) = (self.key(), self.value());
-        // A change to a string of 512 bytes or more chunks it. These writes share a key, so that they meet.
-        if self.number.is_multiple_of(4) {
-            let (key, offset) = (format!("{PREFIX}0").into(), self.random.between(100, 2000));
-            return Command::from(StringCommand::WritePart { key, offset, bytes: value });
-        }
         if self.random.percent(15) {
             let (source, destination, replace) = (key, self.key(), self.random.percent(70));
             let database = self.any_database();

@@ -9,6 +9,9 @@ pub const MAX_KEY_LEN: usize = 4096;
 pub const DEFAULT_MAX_VALUE_LEN: usize = 16 << 20;
 /// The highest maximum value length that can be configured, in bytes, as in Redis.
 pub const HIGHEST_MAX_VALUE_LEN: usize = 512 << 20;
+/// The bytes by which an entry of a tree may exceed the maximum value length. They are for the field of a value, and
+/// for what a type adds to its elements.
+pub(super) const ENTRY_MARGIN: usize = 4096;
 /// The most keys that one command or transaction may reference. Each adds a digest to its batch's header.
 pub const MAX_KEYS_PER_COMMAND: usize = 65_536;
 /// The most entries that one range read returns; longer reads are paginated. Also the most keys that range deletions

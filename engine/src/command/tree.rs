@@ -34,7 +34,8 @@ pub(crate) use resident::ResidentTrees;
 
 use super::evaluation::missing::add_missing;
 use super::evaluation::{Evaluated, Evaluation, Stop};
-use super::{CommandError, Limit, MAX_KEY_LEN, Order, Stored, Walk};
+use super::sizes::ENTRY_MARGIN;
+use super::{CommandError, Limit, Order, Stored, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType};
 use crate::position::Revision;
@@ -383,10 +384,10 @@ impl Tree {
 /// Checks that an entry fits in a leaf of its own, and that two separators as long as its key fit in a branch. The
 /// margins are for the field of a value of the maximum length, and for what a type adds to its elements.
 fn check_entry(max: usize, key_len: usize, len: usize) -> Result<(), CommandError> {
-    if len > max + MAX_KEY_LEN {
+    if len > max + ENTRY_MARGIN {
         return Err(CommandError::ValueTooLong { len: len as u64, max });
     }
-    if key_len > (max + MAX_KEY_LEN) / 4 {
+    if key_len > (max + ENTRY_MARGIN) / 4 {
         let text = format!("a field, member or name may have at most {} bytes (a quarter of --max-value-mb)", max / 4);
         return Err(CommandError::TooLarge(text.into()));
     }

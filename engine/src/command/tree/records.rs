@@ -12,8 +12,8 @@
 use super::node::{Link, Node};
 use crate::command::encoding::varint;
 use crate::command::evaluation::{Effect, Evaluated, Evaluation};
-use crate::command::sizes::CHUNK_LEN;
-use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, MAX_KEY_LEN, Stored};
+use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN};
+use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, Stored};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -27,7 +27,7 @@ const PADDING_STEP: usize = 256;
 
 /// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element.
 pub const fn max_record_value_len(max_value_len: usize) -> usize {
-    max_value_len + 2 * MAX_KEY_LEN
+    max_value_len + 2 * ENTRY_MARGIN
 }
 
 /// Identifies a tree with nodes: the revision that wrote its first node (8 bytes), and an ordinal within that revision

@@ -151,8 +151,10 @@ pub struct Size {
     pub elements: u64,
     /// Their bytes.
     pub data_len: u64,
-    /// The bytes of the collection's longest node, if that is known to be long.
-    pub longest_node: u64,
+    /// The bytes of the collection's longest leaf, if that is known to be long.
+    pub longest_leaf: u64,
+    /// The same for its branches, which only cluster version 7 makes long.
+    pub longest_branch: u64,
     /// The bytes by which the value may be larger, because this replica cannot see all writes to it.
     pub unseen_len: u64,
 }

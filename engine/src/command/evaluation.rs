@@ -157,7 +157,7 @@ pub(super) fn evaluate_within(
         (Ok(()), Action::Transaction(transaction)) => {
             transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
         }
-        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context) {
+        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context, view.settings().version) {
             Some(reply) => Outcome::without_effect(reply),
             None => Outcome {
                 reply: Reply::Written(context.revision),

@@ -11,7 +11,7 @@ pub const DEFAULT_MAX_VALUE_LEN: usize = 16 << 20;
 pub const HIGHEST_MAX_VALUE_LEN: usize = 512 << 20;
 /// The bytes by which an entry of a tree may exceed the maximum value length. They are for the field of a value, and
 /// for what a type adds to its elements.
-pub(super) const ENTRY_MARGIN: usize = 4096;
+pub const ENTRY_MARGIN: usize = 4096;
 /// The most keys that one command or transaction may reference. Each adds a digest to its batch's header.
 pub const MAX_KEYS_PER_COMMAND: usize = 65_536;
 /// The most entries that one range read returns; longer reads are paginated. Also the most keys that range deletions
@@ -38,6 +38,25 @@ pub(super) const BACKLOG_FACTOR: u64 = 4;
 pub const MAX_DRAFT_MEMORY: usize = 512 << 20;
 /// The bytes that one change counts besides its key and value: its entry in a map, and its allocations.
 pub(super) const CHANGE_OVERHEAD: usize = 256;
+
+/// Returns the most bytes of a field or member from cluster version 8: the maximum value length, up to the default one.
+/// A search among members with a long common prefix loads several of them, which must stay within [`MAX_WORK`].
+/// Whatever version 7 accepts remains allowed.
+pub fn max_member_len(max_value_len: usize) -> usize {
+    max_value_len.min(DEFAULT_MAX_VALUE_LEN).max(max_value_len / 4)
+}
+
+/// Returns the most bytes of a field and its value together from cluster version 8. Both may have the maximum length,
+/// as long as their record fits in a message to a peer.
+pub const fn max_entry_len(max_value_len: usize) -> usize {
+    if max_value_len <= DEFAULT_MAX_VALUE_LEN {
+        2 * max_value_len
+    } else if max_value_len <= 2 * DEFAULT_MAX_VALUE_LEN {
+        2 * DEFAULT_MAX_VALUE_LEN
+    } else {
+        max_value_len
+    }
+}
 
 /// The bytes of a chunk of a string. A change to one bit writes this much, and a read looks up a record for each.
 pub(crate) const CHUNK_LEN: usize = 4 << 10;

@@ -22,6 +22,7 @@ mod open;
 mod orphan;
 mod records;
 mod resident;
+mod separator;
 #[cfg(test)]
 mod tests;
 
@@ -34,8 +35,8 @@ pub(crate) use resident::ResidentTrees;
 
 use super::evaluation::missing::add_missing;
 use super::evaluation::{Evaluated, Evaluation, Stop};
-use super::sizes::ENTRY_MARGIN;
-use super::{CommandError, Limit, Order, Stored, Walk};
+use super::sizes::{ENTRY_MARGIN, max_entry_len, max_member_len};
+use super::{ClusterVersion, CommandError, Limit, Order, Stored, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType};
 use crate::position::Revision;
@@ -204,7 +205,12 @@ impl Tree {
     }
 
     fn pay_for_descent(&self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<()> {
-        cx.spend(Limit::Work, self.root.levels() * (WORK_PER_LEVEL + key.len() as u64 / 4))
+        let (levels, len) = (self.root.levels(), key.len() as u64);
+        if key.len() > separator::MAX_LEN && cx.version() >= ClusterVersion::V8 {
+            // Only the leaf compares all of the key.
+            return cx.spend(Limit::Work, levels * (WORK_PER_LEVEL + separator::MAX_LEN as u64 / 4) + len / 4);
+        }
+        cx.spend(Limit::Work, levels * (WORK_PER_LEVEL + len / 4))
     }
 
     /// Returns the rank of a key, or as an error the number of smaller keys, like `slice::binary_search`.
@@ -282,7 +288,10 @@ impl Tree {
 
     fn write(&mut self, cx: &mut Evaluation<'_>, place: Place, key: &[u8], value: &[u8]) -> Evaluated<bool> {
         let len = key.len() + value.len();
-        check_entry(cx.context.max_value_len, key.len(), len)?;
+        // No limit is lower than this.
+        if len > ENTRY_MARGIN / 4 {
+            check_entry(cx, key.len(), value.len())?;
+        }
         match place {
             Place::Last | Place::Before(0) => cx.spend(Limit::Work, WORK_PER_PUSH + len as u64)?,
             _ => self.pay_for_descent(cx, key).and_then(|()| cx.spend(Limit::Work, len as u64))?,
@@ -381,9 +390,27 @@ impl Tree {
     }
 }
 
-/// Checks that an entry fits in a leaf of its own, and that two separators as long as its key fit in a branch. The
-/// margins are for the field of a value of the maximum length, and for what a type adds to its elements.
-fn check_entry(max: usize, key_len: usize, len: usize) -> Result<(), CommandError> {
+/// Checks the lengths of an entry's key and value.
+fn check_entry(cx: &Evaluation<'_>, key_len: usize, value_len: usize) -> Result<(), CommandError> {
+    let (max, len) = (cx.context.max_value_len, key_len + value_len);
+    if cx.version() == ClusterVersion::V7 {
+        return check_entry_at_version_7(max, key_len, len);
+    }
+    let (max_member_len, max_entry_len) = (max_member_len(max), max_entry_len(max));
+    let text = if value_len > max + ENTRY_MARGIN {
+        return Err(CommandError::ValueTooLong { len: value_len as u64, max });
+    } else if key_len > max_member_len + ENTRY_MARGIN {
+        format!("a field, member or name may have at most {max_member_len} bytes")
+    } else if len > max_entry_len + ENTRY_MARGIN {
+        format!("a field and its value together may have at most {max_entry_len} bytes")
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::TooLarge(text.into()))
+}
+
+/// Checks that an entry fits in a leaf of its own, and that two separators as long as its key fit in a branch.
+fn check_entry_at_version_7(max: usize, key_len: usize, len: usize) -> Result<(), CommandError> {
     if len > max + ENTRY_MARGIN {
         return Err(CommandError::ValueTooLong { len: len as u64, max });
     }

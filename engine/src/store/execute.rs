@@ -40,7 +40,7 @@ impl Store {
             return Ok(Reply::Written(context.revision));
         }
         if let Some(Prepared { reply, effects, messages, work }) =
-            command.prepared(context, || self.is_in_order(context.revision))
+            command.prepared(context, self.settings().version, || self.is_in_order(context.revision))
         {
             debug_assert!(
                 !command.is_transaction()
@@ -58,7 +58,7 @@ impl Store {
         }
         // Evaluating the refusal would lock and install all segments.
         if let Action::Apply(apply) = &command.action
-            && let Some(reply) = apply.refusal(context)
+            && let Some(reply) = apply.refusal(context, self.settings().version)
         {
             return Ok(reply);
         }
@@ -309,7 +309,8 @@ impl Store {
         let is_chunked = stored.is_some_and(|stored| stored.value_type == ValueType::ChunkedString);
         let size = Size { is_chunked, ..Size::of_string(stored.map_or(0, Stored::value_len)) };
         let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Stored::collection) else { return size };
-        Size { elements, data_len, longest_node: tree.map_or(0, |tree| self.long_nodes.longest(tree)), ..size }
+        let longest = tree.map(|tree| self.long_nodes.longest(tree)).unwrap_or_default();
+        Size { elements, data_len, longest_leaf: longest.leaf.into(), longest_branch: longest.branch.into(), ..size }
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is

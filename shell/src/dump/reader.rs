@@ -4,7 +4,7 @@ use super::csv::Columns;
 use super::lines::{Lines, ReadError};
 use super::row::{Checksum, EMPTY, LAST, Row};
 use super::{Format, Rebuild, Record, Value, json};
-use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::command::{ENTRY_MARGIN, MAX_KEY_LEN, max_entry_len};
 use skink_engine::key::{Space, ValueType};
 use skink_server::resp::MAX_ARGUMENTS;
 use std::io::BufRead;
@@ -76,7 +76,7 @@ pub struct Reader<R> {
 impl<R: BufRead> Reader<R> {
     /// Creates a reader at the start of `input`.
     pub fn new(input: R, options: ReadOptions) -> Reader<R> {
-        let data_len = options.max_value_len.saturating_add(MAX_KEY_LEN) as u64;
+        let data_len = max_entry_len(options.max_value_len).saturating_add(ENTRY_MARGIN + MAX_KEY_LEN) as u64;
         let overhead = ROW_OVERHEAD + STRING_OVERHEAD * data_len.min(MAX_ARGUMENTS as u64);
         let lines = Lines::new(input, data_len.saturating_mul(MAX_EXPANSION).saturating_add(overhead));
         Reader {

@@ -4,7 +4,7 @@ use super::{Element, Part, Record, Value, elements};
 use crate::client::parse_database;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::command::{ENTRY_MARGIN, MAX_KEY_LEN, max_entry_len, max_member_len};
 use skink_engine::key::ValueType;
 use std::borrow::Cow;
 
@@ -99,19 +99,23 @@ fn decode_part(name: &str, part: &str, value: &str, max_value_len: usize) -> Res
 /// # Errors
 /// Says which element is too long.
 pub fn check_lengths(value_type: ValueType, elements: &[Element], max_value_len: usize) -> Result<(), String> {
-    // The server's limits have these margins for what it stores with an element.
-    let max_len = max_value_len + MAX_KEY_LEN;
-    let max_first_len = if value_type == ValueType::List { max_len } else { max_len / 4 };
+    let max_member_len = max_member_len(max_value_len);
     let is_too_long = |element: &Element| {
+        let (max_first_len, max_total_len) = match (value_type, element.first()) {
+            (ValueType::List, _) => (max_value_len, max_value_len),
+            (ValueType::Stream, Some(kind)) if kind == b"entry" => (max_value_len, max_value_len),
+            _ => (max_member_len + ENTRY_MARGIN, max_entry_len(max_value_len)),
+        };
         let lens = || element.iter().map(Vec::len);
         lens().next() > Some(max_first_len)
             || lens().max() > Some(max_value_len)
-            || lens().sum::<usize>() > max_len + 64
+            // The id or score is text here.
+            || lens().sum::<usize>() > max_total_len + ENTRY_MARGIN + 64
     };
     match elements.iter().position(is_too_long) {
         Some(index) => Err(format!(
-            "element {} is too long: the server allows at most {max_value_len} bytes, and a quarter of that for a \
-             field or member",
+            "element {} is too long: the server allows at most {max_value_len} bytes, and {max_member_len} for a field \
+             or member",
             index + 1
         )),
         None => Ok(()),

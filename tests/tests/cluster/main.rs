@@ -45,6 +45,8 @@ mod hostile;
 #[cfg(feature = "second-tier")]
 mod large_calls;
 #[cfg(feature = "second-tier")]
+mod large_elements;
+#[cfg(feature = "second-tier")]
 mod libraries;
 #[cfg(feature = "second-tier")]
 mod long_commands;

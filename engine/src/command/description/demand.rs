@@ -115,6 +115,8 @@ struct Value {
     /// All of its records.
     len: u64,
     longest_record: u64,
+    /// The longest record that a change may rewrite without carrying it. A long element has a leaf of its own.
+    longest_shared_record: u64,
     elements: u64,
     unseen_len: u64,
     growth: Growth,
@@ -130,7 +132,8 @@ impl Value {
         Value {
             head: if size.elements == 0 { len.min(max_value_len) } else { head },
             len,
-            longest_record: head.max(average).max(size.longest_node).min(len),
+            longest_record: head.max(average).max(size.longest_leaf).max(size.longest_branch).min(len),
+            longest_shared_record: head.max(size.longest_branch).max(NODE_LEN),
             elements: size.elements,
             unseen_len: size.unseen_len,
             growth,
@@ -266,7 +269,7 @@ impl<'c> Estimator<'_, 'c> {
             (Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::Keyspace(_), _) => {
                 self.add_on_values(&description, carried, &sources, destination);
             }
-            // A sorted set holds each member twice, and may repeat it in a branch.
+            // A sorted set holds each member twice.
             (Action::SortedSet(_) | Action::Geo(_), _) => {
                 self.add_on_elements(&description, carried, &sources, destination, 2)
             }
@@ -380,7 +383,8 @@ impl<'c> Estimator<'_, 'c> {
     fn add_change(&mut self, description: &Description<'_>, value: Value, entries: u64) {
         let cost = description.cost;
         let leaves = if cost.is_scattered { cost.elements.max(1) } else { 1 };
-        let rewritten = value.elements_len(leaves.saturating_mul(entries)) + entries * PATH_NODES * NODE_LEN;
+        let shared = leaves.saturating_mul(entries).saturating_mul(value.longest_shared_record).min(value.len);
+        let rewritten = shared + entries * PATH_NODES * NODE_LEN;
         self.rewritten_nodes += rewritten.min(value.len + NODE_LEN);
         if description.usage == Usage::Take {
             self.written += cost.elements.saturating_mul(NODE_LEN).min(value.len) / TOMBSTONE_PART;

@@ -7,8 +7,8 @@
 
 use crate::command::family::database::Flush;
 use crate::command::{
-    Action, Command, CommandError, Context, Effect, Effects, Guard, MAX_KEY_LEN, Message, Reply, Since, Transaction,
-    max_record_value_len,
+    Action, ClusterVersion, Command, CommandError, Context, Effect, Effects, Guard, MAX_KEY_LEN, Message, Reply, Since,
+    Transaction, max_record_value_len,
 };
 use crate::key::ValueType;
 use serde::{Deserialize, Serialize};
@@ -40,9 +40,14 @@ impl Command {
     /// Returns the write set that the command carries, if it can be committed in this context. That of a transaction
     /// holds only if the state `is_in_order`. Without one, the command must be evaluated.
     #[inline]
-    pub(crate) fn prepared(&self, context: Context, is_in_order: impl Fn() -> bool) -> Option<Prepared<'_>> {
+    pub(crate) fn prepared(
+        &self,
+        context: Context,
+        version: ClusterVersion,
+        is_in_order: impl Fn() -> bool,
+    ) -> Option<Prepared<'_>> {
         match &self.action {
-            Action::Apply(apply) if apply.refusal(context).is_none() => {
+            Action::Apply(apply) if apply.refusal(context, version).is_none() => {
                 let Apply { effects, messages, .. } = &**apply;
                 Some(Prepared { reply: Reply::Written(context.revision), effects, messages, work: apply.work() })
             }
@@ -79,10 +84,10 @@ impl Apply {
     }
 
     /// Returns the reply if the command has no effect here.
-    pub(crate) fn refusal(&self, context: Context) -> Option<Reply> {
+    pub(crate) fn refusal(&self, context: Context, version: ClusterVersion) -> Option<Reply> {
         if self.guard != Guard::of(context) {
             Some(Reply::Aborted)
-        } else if !self.is_valid(context.max_value_len) {
+        } else if !self.is_valid(context.max_value_len, version) {
             Some(Reply::Failed(CommandError::Other("the changes of a script are malformed".into())))
         } else {
             None
@@ -95,10 +100,10 @@ impl Apply {
     }
 
     /// Returns whether a segment can store the effects. A flush has no key, so it sorts first.
-    fn is_valid(&self, max_value_len: usize) -> bool {
+    fn is_valid(&self, max_value_len: usize, version: ClusterVersion) -> bool {
         let fits = |effect: &Effect| match effect {
             Effect::Put { key, value, .. } => {
-                key.name.len() <= MAX_KEY_LEN && value.len() <= max_record_value_len(max_value_len)
+                key.name.len() <= MAX_KEY_LEN && value.len() <= max_record_value_len(max_value_len, version)
             }
             Effect::Delete { key } => key.name.len() <= MAX_KEY_LEN,
             Effect::Flush => true,

@@ -143,7 +143,7 @@ impl DeliveryCommand {
 }
 
 fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &DeliveryRecord) -> Evaluated<()> {
-    let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len));
+    let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len, cx.version()));
     if value.len() > max {
         return Err(CommandError::ValueTooLong { len: value.len() as u64, max }.into());
     }

@@ -2,6 +2,7 @@
 
 use super::node::Node;
 use super::records::{Head, NodeId, TreeId};
+use super::separator;
 use crate::command::{Stored, Versioned};
 use crate::error::Fault;
 use crate::key::{Key, ValueType};
@@ -25,6 +26,8 @@ struct Check<'t, 'f> {
     /// For a chunked string, the bytes of each chunk but the last.
     chunk_len: Option<u64>,
     data_len: u64,
+    /// The key of the latest entry in a leaf.
+    previous: Option<Vec<u8>>,
 }
 
 /// Checks the collection under `owner`, and takes all its records.
@@ -45,25 +48,37 @@ pub(crate) fn check_collection(owner: Key<'_>, stored: Stored<'_>, take: &mut Ta
         _ => None,
     };
     let has_keys = stored.value_type != ValueType::List && chunk_len.is_none();
-    let mut check = Check { take, tree: head.tree, last_number: head.last_number, has_keys, chunk_len, data_len: 0 };
-    check.subtree(&root, &[], None)?;
+    let mut check = Check {
+        take,
+        tree: head.tree,
+        last_number: head.last_number,
+        has_keys,
+        chunk_len,
+        data_len: 0,
+        previous: None,
+    };
+    check.subtree(&root, &[])?;
     let has_other_entries = matches!(stored.value_type, ValueType::SortedSet | ValueType::Stream);
     let is_counted = head.elements == root.count() || has_other_entries && head.elements < root.count();
     if is_counted && check.data_len == head.data_len { Ok(()) } else { defect("the sizes in its head are wrong") }
 }
 
 impl Check<'_, '_> {
-    /// Checks a node whose keys must be at least `start`, and below `end`.
-    fn subtree(&mut self, node: &Node, start: &[u8], end: Option<&[u8]>) -> Result<(), CheckError> {
+    /// Checks a node whose keys must be at least `start`.
+    fn subtree(&mut self, node: &Node, start: &[u8]) -> Result<(), CheckError> {
         for index in 0..node.len() {
             let (key, value) = node.entry(index);
-            let next = (index + 1 < node.len()).then(|| node.entry(index + 1).0).or(end);
-            let is_keyed = self.has_keys && (index > 0 || node.is_leaf());
-            let is_ordered = if is_keyed { start <= key && next.is_none_or(|next| key < next) } else { key.is_empty() };
+            let is_ordered = match self.previous.as_deref() {
+                _ if !self.has_keys => key.is_empty(),
+                previous if node.is_leaf() => start <= key && previous.is_none_or(|previous| previous < key),
+                _ if index == 0 => key.is_empty() || node.link(0).is_long,
+                previous => previous.is_none_or(|previous| previous < key || separator::is_ambiguous(key, previous)),
+            };
             if !is_ordered {
                 return Err(CheckError::Defect("its entries are out of order".into()));
             }
             let Some(tree) = self.tree.filter(|_| !node.is_leaf()) else {
+                key.clone_into(self.previous.get_or_insert_default());
                 if self.chunk_len.is_some_and(|len| !self.data_len.is_multiple_of(len) || value.len() as u64 > len) {
                     return Err(CheckError::Defect("a chunk has the wrong length".into()));
                 }
@@ -79,7 +94,10 @@ impl Check<'_, '_> {
                 _ if record.revision != link.revision => return Err(defect("has the wrong revision")),
                 child if child.levels() + 1 != node.levels() => return Err(defect("has the wrong height")),
                 child if child.count() != link.count => return Err(defect("has the wrong count")),
-                child => self.subtree(&child, start.max(key), next)?,
+                child if link.is_long && !(child.is_leaf() && link.count == 1 && child.entry(0).0.starts_with(key)) => {
+                    return Err(defect("does not have the entry that its link describes"));
+                }
+                child => self.subtree(&child, start.max(key))?,
             }
         }
         Ok(())

@@ -6,13 +6,19 @@
 //!
 //! Nodes split when they outgrow [`max_len`], and are removed when they are empty. They never merge: a sparse node is
 //! only as long as its entries.
+//!
+//! From cluster version 8, a long entry does not burden the others:
+//!
+//! - A lower bound that would be long is [truncated](super::separator), so branches stay short.
+//! - The link to a [long leaf](Link::is_long) holds the start of its only key, even for the first child. Searches and
+//!   writes beside that entry need not load it.
 
-use super::WORK_PER_ENTRY;
 use super::records::{Nodes, Saving};
+use super::{WORK_PER_ENTRY, separator};
 use crate::command::encoding::varint;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Effect, Evaluated, Evaluation};
-use crate::command::{Limit, Order, Walk};
+use crate::command::{ClusterVersion, Limit, Order, Walk};
 use crate::key::KeyBuf;
 use crate::position::Revision;
 use std::num::NonZero;
@@ -23,6 +29,10 @@ const WORK_PER_RECORD: u64 = 768;
 /// The most bytes that the height and the length of the entries take.
 const HEADER_LEN: usize = 6;
 const LINK_LEN: usize = 20;
+/// A leaf is long from this many times [`max_len`]: 16 KiB.
+const LONG_LEAF_FACTOR: usize = 16;
+/// The fewest bytes of a long leaf's key that its link holds. They cover a hash, a score or a stream id.
+const LONG_LEAF_PREFIX_LEN: usize = 32;
 const ALL: Range<usize> = 0..usize::MAX;
 /// No opening of a tree has this number.
 const UNPAID: u64 = u64::MAX;
@@ -41,21 +51,31 @@ pub(super) struct Link {
     pub(super) number: u64,
     pub(super) count: u64,
     pub(super) revision: Revision,
+    /// Whether the child was saved as a leaf with one long entry, whose key starts with the key of this link. It is
+    /// stored as the highest bit of the number.
+    pub(super) is_long: bool,
 }
 
 impl Link {
     /// The number of a node that has no record yet.
     pub(super) const UNSAVED: u64 = 0;
+    const LONG_BIT: u8 = 0x80;
 
     #[inline]
     fn decode(bytes: &[u8; LINK_LEN]) -> Link {
         let at = |at: usize| u64::from_be_bytes(*bytes[at..].first_chunk().expect("a link has these bytes"));
-        Link { number: at(0) >> 16, count: at(6) >> 16, revision: Revision::from_raw(at(12)) }
+        Link {
+            number: (at(0) << 1) >> 17,
+            count: at(6) >> 16,
+            revision: Revision::from_raw(at(12)),
+            is_long: bytes[0] & Link::LONG_BIT != 0,
+        }
     }
 
     fn encode(self) -> [u8; LINK_LEN] {
         let mut bytes = [0; LINK_LEN];
         bytes[..6].copy_from_slice(&self.number.to_be_bytes()[2..]);
+        bytes[0] |= if self.is_long { Link::LONG_BIT } else { 0 };
         bytes[6..12].copy_from_slice(&self.count.to_be_bytes()[2..]);
         bytes[12..].copy_from_slice(&self.revision.get().to_be_bytes());
         bytes
@@ -105,6 +125,12 @@ pub(super) struct Node {
 
 /// The entries of one node.
 impl Node {
+    fn leaf(entry: (&[u8], &[u8])) -> Node {
+        let mut leaf = Node::default();
+        leaf.insert(0, entry);
+        leaf
+    }
+
     /// Returns a node and its [count](Node::count), or `None` if it is malformed.
     pub(super) fn decode(mut value: &[u8]) -> Option<(Node, u64)> {
         let (height, entries) = (*value.split_off_first()?, varint::take_bytes(&mut value)?);
@@ -150,6 +176,13 @@ impl Node {
 
     pub(super) fn is_leaf(&self) -> bool {
         self.height == 0
+    }
+
+    fn is_long_leaf(&self, cx: &Evaluation<'_>) -> bool {
+        self.len() == 1
+            && self.is_leaf()
+            && self.data.len() >= LONG_LEAF_FACTOR * max_len(cx)
+            && cx.version() >= ClusterVersion::V8
     }
 
     pub(super) fn levels(&self) -> u64 {
@@ -221,8 +254,47 @@ impl Node {
         old
     }
 
+    /// Removes the lower bound of the first child, and returns it. A long leaf keeps its own.
+    fn take_first_key(&mut self) -> Vec<u8> {
+        if self.link(0).is_long { self.entry(0).0.to_vec() } else { self.replace_key(0, &[]) }
+    }
+
+    /// Returns whether a child is a long leaf that its link still describes.
+    #[inline]
+    fn has_long_leaf(&self, index: usize) -> bool {
+        self.link(index).is_long && self.children[index].as_ref().is_none_or(|child| !child.is_changed)
+    }
+
+    /// If a child is a long leaf, and its link shows that a place is not that of its entry, returns the index at which
+    /// to insert: 0 or 1.
+    #[inline]
+    fn position_beside_long_leaf(&self, index: usize, place: Place, key: &[u8]) -> Option<usize> {
+        if !self.has_long_leaf(index) {
+            return None;
+        }
+        let prefix = self.entry(index).0;
+        match place {
+            Place::At(_) => None,
+            Place::Before(_) => Some(0),
+            Place::Last if key.is_empty() => Some(1),
+            Place::ByKey | Place::Last => (!key.starts_with(prefix)).then(|| usize::from(key > prefix)),
+        }
+    }
+
+    /// Makes the link to a child that is being saved tell whether that is a long leaf.
+    #[cold]
+    fn mark_long_leaf(&mut self, index: usize, child: &Node, is_long: bool) {
+        if is_long {
+            let (key, len) = (child.entry(0).0, self.entry(index).0.len().max(LONG_LEAF_PREFIX_LEN));
+            self.replace_key(index, separator::bounded(key.get(..len).unwrap_or(key)));
+        } else if index == 0 {
+            self.replace_key(0, &[]);
+        }
+        self.set_link(index, Link { is_long, ..self.link(index) });
+    }
+
     fn adopt(&mut self, index: usize, key: &[u8], child: Node) {
-        let link = Link { number: Link::UNSAVED, count: child.count(), revision: Revision::ZERO };
+        let link = Link { number: Link::UNSAVED, count: child.count(), revision: Revision::ZERO, is_long: false };
         self.insert(index, (key, &link.encode()));
         self.children.insert(index, Some(Box::new(Node { is_changed: true, ..child })));
         self.visited = ALL;
@@ -240,11 +312,6 @@ impl Node {
             }
         }
         Err(low)
-    }
-
-    /// Returns the index of the child for a key.
-    fn route(&self, key: &[u8]) -> usize {
-        self.search(key).unwrap_or_else(|after| after.saturating_sub(1))
     }
 
     /// Returns the index of the child that has a rank, and the rank within that child.
@@ -328,12 +395,44 @@ impl Node {
         self.memory() + self.children.iter_mut().flatten().map(|child| child.evict_leaves()).sum::<usize>()
     }
 
+    /// Returns the index of the child for a key.
+    #[inline]
+    fn route(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<usize> {
+        if key.len() >= separator::TRUNCATED_LEN && cx.version() >= ClusterVersion::V8 {
+            return self.route_long_key(cx, nodes, key);
+        }
+        Ok(self.search(key).unwrap_or_else(|after| after.saturating_sub(1)))
+    }
+
+    /// Where a truncated bound does not decide, compares the key with the first one of that child.
+    fn route_long_key(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<usize> {
+        let (mut low, mut high) = (1, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            let bound = self.entry(middle).0;
+            let mut is_before = key < bound;
+            if separator::is_ambiguous(bound, key) {
+                let rank = self.count_before(middle);
+                // A walk frees the long leaves that it has passed.
+                self.walk(cx, nodes, rank..rank + 1, Order::Ascending, &mut |_, first, _| {
+                    is_before = key < first;
+                    Ok(Walk::On)
+                })?;
+            }
+            (low, high) = if is_before { (low, middle) } else { (middle + 1, high) };
+        }
+        Ok(low - 1)
+    }
+
     pub(super) fn rank(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<Result<u64, u64>> {
         if self.is_leaf() {
             return Ok(self.search(key).map(|index| index as u64).map_err(|index| index as u64));
         }
-        let index = self.route(key);
+        let index = self.route(cx, nodes, key)?;
         let before = self.count_before(index);
+        if let Some(position) = self.position_beside_long_leaf(index, Place::ByKey, key) {
+            return Ok(Err(before + position as u64));
+        }
         Ok(self.child(cx, nodes, index)?.rank(cx, nodes, key)?.map(|it| before + it).map_err(|it| before + it))
     }
 
@@ -341,7 +440,11 @@ impl Node {
         if self.is_leaf() {
             return Ok(self.search(key).ok().map(|index| self.entry(index).1));
         }
-        self.child(cx, nodes, self.route(key))?.get(cx, nodes, key)
+        let index = self.route(cx, nodes, key)?;
+        if self.position_beside_long_leaf(index, Place::ByKey, key).is_some() {
+            return Ok(None);
+        }
+        self.child(cx, nodes, index)?.get(cx, nodes, key)
     }
 
     pub(super) fn at(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, rank: u64) -> Evaluated<(&[u8], &[u8])> {
@@ -404,30 +507,32 @@ impl Node {
         }
         let index;
         match &mut place {
-            Place::ByKey => index = self.route(key),
+            Place::ByKey => index = self.route(cx, nodes, key)?,
             Place::Before(rank) | Place::At(rank) => (index, *rank) = self.route_rank(*rank),
             Place::Last => index = self.len() - 1,
+        }
+        if let Some(position) = self.position_beside_long_leaf(index, place, key) {
+            let prefix = self.entry(index).0.to_vec();
+            match position {
+                0 => self.add_leaf_before(index, &prefix, entry),
+                _ => self.adopt(index + 1, separator::between(cx, &prefix, key), Node::leaf(entry)),
+            }
+            return Ok(None);
         }
         let edges = Edges { is_first: edges.is_first && index == 0, is_last: edges.is_last && index == self.len() - 1 };
         let child = self.child(cx, nodes, index)?;
         // Start a new leaf beside a full one at either end of the tree, so that appends leave full leaves behind, and
         // beside a leaf with one entry, which may be huge and must not be rewritten.
         if child.is_leaf() && child.encoded_len() + key.len() + value.len() + 4 > max_len(cx) {
-            let leaf = || {
-                let mut leaf = Node::default();
-                leaf.insert(0, entry);
-                leaf
-            };
             match child.position(place, key) {
                 Err(0) if edges.is_first || child.len() == 1 => {
-                    let separator = separator(key, child.entry(0).0).to_vec();
-                    let bound = self.replace_key(index, &separator);
-                    self.adopt(index, &bound, leaf());
+                    let separator = separator::between(cx, key, child.entry(0).0).to_vec();
+                    self.add_leaf_before(index, &separator, entry);
                     return Ok(None);
                 }
                 Err(at) if at == child.len() && (edges.is_last || at == 1) => {
-                    let separator = separator(child.entry(at - 1).0, key);
-                    self.adopt(index + 1, separator, leaf());
+                    let separator = separator::between(cx, child.entry(at - 1).0, key);
+                    self.adopt(index + 1, separator, Node::leaf(entry));
                     return Ok(None);
                 }
                 _ => {}
@@ -435,13 +540,20 @@ impl Node {
         }
         let replaced_len = child.write(cx, nodes, place, entry, edges)?;
         self.add_to_count(index, replaced_len.is_none().into());
-        self.split_child(index, max_len(cx));
+        self.split_child(cx, index);
         Ok(replaced_len)
     }
 
+    /// Adds a leaf with one entry before a child, whose lower bound becomes `separator`.
+    fn add_leaf_before(&mut self, index: usize, separator: &[u8], entry: (&[u8], &[u8])) {
+        let bound = self.replace_key(index, separator);
+        self.adopt(index, if index == 0 { &[] } else { &bound }, Node::leaf(entry));
+    }
+
     /// Halves a child until each part fits or is as small as its kind allows: one entry, or fewer than four links.
-    fn split_child(&mut self, index: usize, max_len: usize) {
+    fn split_child(&mut self, cx: &Evaluation<'_>, index: usize) {
         let Some(left) = &mut self.children[index] else { return };
+        let max_len = max_len(cx);
         let min = if left.is_leaf() { 1 } else { 2 };
         if left.encoded_len() <= max_len || left.len() < 2 * min {
             return;
@@ -459,13 +571,13 @@ impl Node {
         };
         left.data.shrink_to(2 * max_len);
         let key = match left.is_leaf() {
-            true => separator(left.entry(at - 1).0, right.entry(0).0).to_vec(),
-            false => right.replace_key(0, &[]),
+            true => separator::between(cx, left.entry(at - 1).0, right.entry(0).0).to_vec(),
+            false => right.take_first_key(),
         };
         self.add_to_count(index, -(right.count() as i64));
         self.adopt(index + 1, &key, right);
-        self.split_child(index + 1, max_len);
-        self.split_child(index, max_len);
+        self.split_child(cx, index + 1);
+        self.split_child(cx, index);
     }
 
     /// Returns the number of entries removed. This node may become empty.
@@ -498,7 +610,7 @@ impl Node {
             Ok(())
         })?;
         if (1..len).contains(&self.len()) {
-            self.replace_key(0, &[]);
+            self.take_first_key();
         }
         Ok(removed)
     }
@@ -536,13 +648,13 @@ impl Node {
         while !self.fits_in_head(cx) {
             let child = std::mem::replace(self, Node { height: self.height + 1, ..Node::default() });
             self.adopt(0, &[], child);
-            self.split_child(0, max_len(cx));
+            self.split_child(cx, 0);
         }
     }
 
     /// Removes the levels that a root no longer needs.
     pub(super) fn shrink(&mut self, cx: &mut Evaluation<'_>, nodes: &mut Nodes) -> Evaluated<()> {
-        while self.children.len() == 1 && self.child(cx, nodes, 0)?.fits_in_head(cx) {
+        while self.children.len() == 1 && !self.has_long_leaf(0) && self.child(cx, nodes, 0)?.fits_in_head(cx) {
             nodes.remove(self.link(0));
             *self = Node { is_changed: true, ..std::mem::take(self.child(cx, nodes, 0)?) };
         }
@@ -574,7 +686,12 @@ impl Node {
         for index in visited.start..visited.end.min(self.children.len()) {
             if let Some(mut child) = self.children[index].take_if(|child| child.is_changed) {
                 child.save_children(cx, nodes, owner, saving)?;
-                self.set_link(index, nodes.save(cx, owner, self.link(index), &child, saving)?);
+                let link = nodes.save(cx, owner, self.link(index), &child, saving)?;
+                self.set_link(index, link);
+                let is_long = child.is_long_leaf(cx);
+                if is_long || link.is_long {
+                    self.mark_long_leaf(index, &child, is_long);
+                }
                 child.is_changed = false;
                 child.paid_in = nodes.opening;
                 self.children[index] = (saving != Saving::Free).then_some(child);
@@ -605,10 +722,4 @@ impl Node {
         }
         Some(())
     }
-}
-
-/// Returns the shortest prefix of `right` that is greater than `left`, or all of it if there is none.
-fn separator<'k>(left: &[u8], right: &'k [u8]) -> &'k [u8] {
-    let common = left.iter().zip(right).take_while(|(left, right)| left == right).count();
-    right.get(..=common).unwrap_or(right)
 }

@@ -12,8 +12,8 @@
 use super::node::{Link, Node};
 use crate::command::encoding::varint;
 use crate::command::evaluation::{Effect, Evaluated, Evaluation};
-use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN};
-use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, Stored};
+use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN, max_entry_len};
+use crate::command::{ClusterVersion, HIGHEST_MAX_VALUE_LEN, Limit, Stored};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -26,8 +26,12 @@ use std::path::Path;
 const PADDING_STEP: usize = 256;
 
 /// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element.
-pub const fn max_record_value_len(max_value_len: usize) -> usize {
-    max_value_len + 2 * ENTRY_MARGIN
+pub const fn max_record_value_len(max_value_len: usize, version: ClusterVersion) -> usize {
+    let longest_entry = match version {
+        ClusterVersion::V7 => max_value_len,
+        ClusterVersion::V8 => max_entry_len(max_value_len),
+    };
+    longest_entry + 2 * ENTRY_MARGIN
 }
 
 /// Identifies a tree with nodes: the revision that wrote its first node (8 bytes), and an ordinal within that revision

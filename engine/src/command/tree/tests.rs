@@ -1,22 +1,24 @@
 //! Tests of the tree: its records after random histories, and the records that single commands read and write.
 
-use super::{Head, max_record_value_len};
+use super::{CheckError, Head, NodeId, check_collection, max_record_value_len};
 use crate::command::family::collection::Indexes;
 use crate::command::family::hash::{HashOperation, Parts};
 use crate::command::family::list::{ListOperation, Side};
+use crate::command::family::sorted_set::{Edge, Rule, Selection, SortedSetOperation};
 use crate::command::{
-    ClusterVersion, Command, Context, Effect, HashCommand, KeyspaceCommand, ListCommand, Order, Range, Reply, Settings,
-    Stored, View, Walk, evaluate,
+    Action, ClusterVersion, Command, Context, DEFAULT_MAX_VALUE_LEN, Double, Effect, HashCommand, KeyspaceCommand,
+    ListCommand, Order, Range, Reply, Settings, SortedSetCommand, Stored, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
-use crate::testing::model::read_all;
+use crate::testing::model::{Model, read_all};
 use crate::testing::state::MapState;
 use crate::testing::strategies::history;
 use bytes::Bytes;
-use proptest::prelude::{any, proptest};
-use proptest::sample::Index;
+use proptest::collection::vec;
+use proptest::prelude::{Strategy, any, prop_oneof, proptest};
+use proptest::sample::{Index, select};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
@@ -27,7 +29,7 @@ struct Recorded<'a>(&'a MapState, RefCell<BTreeSet<KeyBuf>>);
 
 impl View for Recorded<'_> {
     fn settings(&self) -> Settings {
-        Settings::at(ClusterVersion::NEWEST)
+        self.0.settings()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
@@ -60,6 +62,7 @@ struct Session {
 struct Run {
     reply: Reply,
     read: usize,
+    read_len: usize,
     changed: usize,
     written_len: usize,
 }
@@ -73,15 +76,17 @@ impl Session {
         self.revision += 1;
         let (view, context) = (Recorded(&self.state, RefCell::default()), self.context());
         let outcome = evaluate(&command.into(), &view, context).unwrap();
-        let (read, changed, mut written_len) = (view.1.into_inner().len(), outcome.effects.len(), 0);
+        let read = view.1.into_inner();
+        let read_len = read.iter().filter_map(|key| self.state.entries().get(key)).map(|it| it.value.len()).sum();
+        let (read, changed, mut written_len) = (read.len(), outcome.effects.len(), 0);
         for effect in outcome.effects {
             if let Effect::Put { value, .. } = &effect {
-                assert!(value.len() <= max_record_value_len(MAX_VALUE_LEN));
+                assert!(value.len() <= max_record_value_len(MAX_VALUE_LEN, self.state.settings().version));
                 written_len += value.len();
             }
             self.state.apply(effect, context);
         }
-        Run { reply: outcome.reply, read, changed, written_len }
+        Run { reply: outcome.reply, read, read_len, changed, written_len }
     }
 }
 
@@ -158,12 +163,117 @@ fn large_elements_are_not_rewritten_by_their_neighbors() {
 
 #[test]
 fn oversized_elements_fail_without_effect() {
-    let (mut session, long) = (Session::default(), |len| Bytes::from(vec![1; len]));
-    for command in [push(Side::Left, [long(1), long(2 * MAX_VALUE_LEN)]), set([long(MAX_VALUE_LEN / 2)], &long(1))] {
-        let run = session.run(command);
-        assert!(run.reply.is_failure() && run.changed == 0, "{run:?}");
+    let long = |len| Bytes::from(vec![1; len]);
+    for (version, longest_field) in [(ClusterVersion::V7, MAX_VALUE_LEN / 4), (ClusterVersion::V8, MAX_VALUE_LEN)] {
+        let mut session = Session { state: MapState::at(version), revision: 0 };
+        for command in [
+            push(Side::Left, [long(1), long(2 * MAX_VALUE_LEN)]),
+            set([long(2 * longest_field)], &long(1)),
+            set([long(1)], &long(2 * MAX_VALUE_LEN)),
+        ] {
+            let run = session.run(command);
+            assert!(run.reply.is_failure() && run.changed == 0, "{run:?}");
+        }
+        assert_eq!(session.run(set([long(longest_field)], &long(1))).reply, Reply::Integer(1));
+        let both = session.run(set([long(longest_field)], &long(MAX_VALUE_LEN)));
+        assert_eq!(both.reply.is_failure(), version == ClusterVersion::V7);
     }
-    assert_eq!(session.run(set([long(MAX_VALUE_LEN / 4)], &long(1))).reply, Reply::Integer(1));
+}
+
+fn sorted_set(operation: SortedSetOperation) -> Command {
+    SortedSetCommand::One { key: "sorted".into(), operation }.into()
+}
+
+fn add(score: f64, members: impl IntoIterator<Item = Bytes>) -> Command {
+    let entries = members.into_iter().map(|member| (Double(score), member)).collect();
+    sorted_set(SortedSetOperation::Add { entries, rule: Rule::ALWAYS, counts_changes: true })
+}
+
+/// Returns a member that has `prefix_len` bytes in common with others.
+fn with_prefix(prefix_len: usize, number: u8) -> Bytes {
+    [vec![b'p'; prefix_len], vec![number]].concat().into()
+}
+
+#[test]
+fn short_elements_do_not_load_their_long_neighbors() {
+    let mut session = Session::default();
+    for long in (0..6).map(|number| with_prefix(MAX_VALUE_LEN - 1, number)) {
+        for command in [add(5.0, [long.clone()]), set([long.clone()], &long), push(Side::Left, [long])] {
+            assert!(!session.run(command).reply.is_failure());
+        }
+        for (short, score) in elements(0..12).zip([0.0, 5.0, 9.0].into_iter().cycle()) {
+            let side = if score == 0.0 { Side::Left } else { Side::Right };
+            for command in [
+                sorted_set(SortedSetOperation::Score(short.clone())),
+                add(score, [short.clone()]),
+                sorted_set(SortedSetOperation::Count(Selection::Scores([Edge::Start, Edge::After(Double(score))]))),
+                sorted_set(SortedSetOperation::Remove(vec![short.clone()])),
+                set([short.clone()], &short),
+                hash(HashOperation::Delete { fields: vec![short.clone()] }),
+                push(side, [short.clone()]),
+                list(ListOperation::Pop { side, count: None }),
+            ] {
+                let run = session.run(command);
+                assert!(!run.reply.is_failure() && run.read_len.max(run.written_len) < 8 << 10, "{run:?}");
+            }
+        }
+    }
+    assert_intact(&session.state);
+}
+
+#[test]
+#[ignore = "slow: copies several gigabytes"]
+fn longest_members_with_equal_scores_and_prefixes_stay_within_the_limits() {
+    let mut state = MapState::new();
+    let mut context = Context { max_value_len: DEFAULT_MAX_VALUE_LEN, ..Session::default().context() };
+    let mut run = |command: Command| {
+        context.revision = Revision::from_raw(context.revision.get() + 1);
+        let outcome = state.evaluate(&command, context);
+        let lens = outcome.effects.iter().map(|it| if let Effect::Put { value, .. } = it { value.len() } else { 0 });
+        assert!(lens.sum::<usize>() < 2 * DEFAULT_MAX_VALUE_LEN + (16 << 10), "it writes more than its own member");
+        state.commit(&command, outcome.effects, context);
+        outcome.reply
+    };
+    let member = |number| with_prefix(DEFAULT_MAX_VALUE_LEN - 1, number);
+    for number in (0..16).map(|index| index * 7 % 16) {
+        assert_eq!(run(add(0.0, [member(number)])), Reply::Integer(1));
+    }
+    let rank = SortedSetOperation::Rank { member: member(11), order: Order::Ascending };
+    assert_eq!(run(sorted_set(rank)), Reply::Integer(11));
+    assert_eq!(run(add(1.0, [member(5)])), Reply::Integer(1));
+    assert_eq!(run(sorted_set(SortedSetOperation::Remove(vec![member(9)]))), Reply::Integer(1));
+}
+
+/// Checks the structure of all collections.
+fn assert_intact(state: &MapState) {
+    for key in state.entries().keys().filter(|key| key.space.is_database()) {
+        let mut take = |node: NodeId| {
+            let record = state.entries().get(&node.key_or_anchor().to_buf());
+            Ok(record.map(|record| record.version()))
+        };
+        let stored = state.stored(key.as_key()).unwrap().unwrap();
+        if let Err(CheckError::Defect(defect)) = check_collection(key.as_key(), stored, &mut take) {
+            panic!("{key:?}: {defect}");
+        }
+    }
+}
+
+/// Generates a command on members whose common prefixes are around the lengths at which separators are truncated.
+fn command_on_long_members() -> impl Strategy<Value = Command> {
+    let lens = select(vec![0, 20, 118, 119, 120, 600, 1014, 1015, 1016, 2000, 2000, 2000]);
+    let member = (lens, select(vec![0, 1, 2, 3, 4, 5, b'p', b'q'])).prop_map(|(len, last)| with_prefix(len, last));
+    let members = || vec(member.clone(), 1..6);
+    let before = |member| Selection::Members([Edge::Start, Edge::Before(member)].into());
+    prop_oneof![
+        8 => members().prop_map(|members| add(0.0, members)),
+        3 => members().prop_map(|members| sorted_set(SortedSetOperation::Remove(members))),
+        1 => (0..30_i64, 0..3_i64).prop_map(|(start, more)| {
+            sorted_set(SortedSetOperation::RemoveRange(Selection::Indexes(Indexes { start, stop: start + more })))
+        }),
+        2 => member.clone().prop_map(move |member| sorted_set(SortedSetOperation::Count(before(member)))),
+        3 => (members(), member.clone()).prop_map(|(fields, value)| set(fields, &value)),
+        1 => members().prop_map(|fields| hash(HashOperation::Delete { fields })),
+    ]
 }
 
 #[test]
@@ -203,6 +313,23 @@ fn a_million_small_elements_are_within_the_limits() {
 }
 
 proptest! {
+    /// The first commands run at cluster version 7, whose separators are exact at any length.
+    #[test]
+    #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
+    fn members_with_long_common_prefixes_match_model(
+        before in vec(command_on_long_members(), 0..15),
+        after in vec(command_on_long_members(), 40),
+    ) {
+        let (mut state, mut model) = (MapState::at(ClusterVersion::V7), Model::new());
+        let finalize = Command::new(Space::DEFAULT, Action::Finalize(ClusterVersion::V8));
+        let read = [read_all("sorted".into(), ValueType::SortedSet).into(), hash(HashOperation::GetAll(Parts::Both))];
+        for (revision, command) in (1..).zip(before.into_iter().chain([finalize]).chain(after).chain(read)) {
+            let context = Context { revision: Revision::from_raw(revision), now_ms: 0, max_value_len: 64 << 10 };
+            assert_eq!(state.execute(&command, context), model.execute(&command, context), "{command:?}");
+            assert_intact(&state);
+        }
+    }
+
     /// T4, and that no command leaks a node of a tree that still has its head.
     #[test]
     #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]

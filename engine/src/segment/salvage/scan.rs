@@ -4,7 +4,7 @@
 //! follows a proven record whose length is readable, or the index image names it. Where neither helps, the scan tries
 //! every offset, and what it finds is unproven until it is beyond the reach of any value that began in the gap.
 
-use crate::command::{MAX_KEY_LEN, max_record_value_len};
+use crate::command::{ClusterVersion, MAX_KEY_LEN, max_record_value_len};
 use crate::env::{BLOCK, DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
@@ -147,7 +147,8 @@ impl<'s> Scan<'s> {
     ) -> Result<Scan<'s>, Fault> {
         let (budget, newest) = (end.saturating_mul(WASTED_PASSES), HashMap::default());
         let mut scan = Scan { subject, file, end, budget, newest, gaps: Vec::new(), unproven_len: 0 };
-        let reach = record_len(MAX_KEY_LEN, max_record_value_len(subject.max_value_len as usize));
+        let reach =
+            record_len(MAX_KEY_LEN, max_record_value_len(subject.max_value_len as usize, ClusterVersion::NEWEST));
         let (mut offset, mut proven_from) = (PAGE_LEN as u64, 0);
         while offset < end {
             let is_proven = offset >= proven_from;
@@ -223,7 +224,7 @@ impl<'s> Scan<'s> {
         };
         is_linked
             && offset + u64::from(head.record_len) <= self.end
-            && head.value_len as usize <= max_record_value_len(max_value_len as usize)
+            && head.value_len as usize <= max_record_value_len(max_value_len as usize, ClusterVersion::NEWEST)
             && head.revision.instance() <= instance
             && (key.space.is_database() || head.value_type == ValueType::String && head.expires_at_ms == 0)
             && KeyHash::of(key, place.seed).segment(place.segments) == id

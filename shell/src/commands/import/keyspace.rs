@@ -7,7 +7,7 @@ use super::writers::{Info, WriterDetector};
 use crate::client::{Budget, Client, Collection, ErrorCode, Reply, elements_of};
 use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
-use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::command::{MAX_KEY_LEN, max_member_len};
 use skink_engine::key::ValueType;
 use std::time::SystemTime;
 
@@ -294,9 +294,10 @@ impl Keyspace<'_> {
 
     fn too_long(&self) -> String {
         format!(
-            "a value or element is longer than {} bytes, or a field or member than a quarter of that; raise the \
-             destination's --max-value-mb",
-            self.max_value_len
+            "a value or element is longer than {} bytes, or a field or member than {}; raise the destination's \
+             --max-value-mb",
+            self.max_value_len,
+            max_member_len(self.max_value_len)
         )
     }
 

@@ -57,6 +57,19 @@ fn celery_rq_and_sidekiq_run_jobs() {
 }
 
 #[test]
+#[ignore = "runs alone, and needs Ruby and Sidekiq"]
+fn sidekiq_retries_a_large_job() {
+    let _watchdog = Watchdog::minutes(10, "sidekiq_retries_a_large_job");
+    let cluster = Cluster::start(&[]);
+    let urls = urls(&cluster);
+    let ruby = |url: &str, arguments| start(Command::new("ruby").env("REDIS_URL", url), arguments);
+    let worker = ruby(&urls[1], "-S sidekiq --require ./sidekiq_large_job.rb");
+    ruby(&urls[0], "sidekiq_large_job.rb").finish();
+    drop(worker);
+    cluster.finish();
+}
+
+#[test]
 #[ignore = "runs alone, and needs Node and npm"]
 fn bullmq_runs_jobs() {
     run(node(), "bullmq.js");

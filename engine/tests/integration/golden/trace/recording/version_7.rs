@@ -148,7 +148,7 @@ pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
         for effect in [
             put(MAX_KEY_LEN + excess, 1),
             Effect::Delete { key: long(MAX_KEY_LEN + excess).into() },
-            put(1, max_record_value_len(MAX_VALUE_LEN) + excess),
+            put(1, max_record_value_len(MAX_VALUE_LEN, ClusterVersion::V7) + excess),
         ] {
             assert_eq!(recorder.apply(vec![effect]).is_failure(), excess == 1);
         }

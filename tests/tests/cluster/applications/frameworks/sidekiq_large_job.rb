@@ -5,10 +5,13 @@ require "securerandom"
 require "sidekiq"
 require "sidekiq/api"
 
+# On a busy machine, a timeout would lose the job.
+Sidekiq.configure_client { |config| config.redis = { timeout: 60 } }
 Sidekiq.configure_server do |config|
-  # The default is several seconds, and a failure would be logged with all its arguments.
+  config.redis = { timeout: 60 }
   config[:poll_interval_average] = 1
-  config.error_handlers.clear
+  # The default handler logs the job's arguments.
+  config.error_handlers.replace([->(error, _context, _config) { warn error.inspect }])
 end
 
 class Mail

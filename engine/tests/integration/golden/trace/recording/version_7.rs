@@ -15,9 +15,9 @@ use skink_engine::command::family::stream::{
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
-    Action, Apply, Command, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard, HashCommand,
-    KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply, RowCommand,
-    RowOperation, SetCommand, Since, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
+    Action, Apply, ClusterVersion, Command, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard,
+    HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply,
+    RowCommand, RowOperation, SetCommand, Since, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
 };
 use skink_engine::engine::Draft;
 use skink_engine::key::{Space, ValueType};

@@ -84,8 +84,9 @@ pub(crate) use settings::AtomicSettings;
 pub use settings::Settings;
 pub(crate) use sizes::CHUNK_LEN;
 pub use sizes::{
-    DEFAULT_MAX_VALUE_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS, MAX_KEY_LEN,
-    MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, max_entry_len, max_member_len,
+    DEFAULT_MAX_VALUE_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, MAX_CHANNEL_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS,
+    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_V7_KEY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
+    max_entry_len, max_member_len,
 };
 pub(crate) use tree::{CheckError, OpenTrees, ResidentTrees, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};

@@ -659,16 +659,24 @@ impl Node {
 
     /// Proposes the deletion of expired keys. A follower does so only while subscribers wait for their events.
     pub fn sweep(&mut self, keys: Vec<KeyBuf>) {
-        // One command per key, so that executing one out of order does not depend on the other keys.
-        let commands = keys
-            .into_iter()
-            .map(|key| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }))
-            .collect();
-        if self.core.ordering.leads()
-            || self.core.cx.engine.store().settings().notifications.include(EventClass::Expired)
-        {
-            self.propose_within_capacity(commands, None);
+        let engine = &self.core.cx.engine;
+        if !self.core.ordering.leads() && !engine.store().settings().notifications.include(EventClass::Expired) {
+            return;
         }
+        let max_len = crate::batch::max_len(engine, Some(MAX_SWEEP_BYTES / 8));
+        let (mut commands, mut len) = (Vec::new(), 0);
+        // One command per key, so that executing one out of order does not depend on the other keys.
+        for key in keys {
+            let command = Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] });
+            let size = command.size();
+            if len + size > max_len {
+                self.propose_within_capacity(std::mem::take(&mut commands), None);
+                len = 0;
+            }
+            commands.push(command);
+            len += size;
+        }
+        self.propose_within_capacity(commands, None);
     }
 
     /// Proposes commands that sweep expired keys or reap orphans. Drops them, and `reply`, unless this replica leads

@@ -28,7 +28,7 @@ pub(super) mod pending;
 use super::encoding::shared;
 use super::{
     Action, ClusterVersion, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
-    Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View,
+    MAX_V7_KEY_LEN, Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -152,7 +152,7 @@ pub(super) fn evaluate_within(
     budget: &mut Budget,
     trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
-    match (command.check_keys_up_to(budget.max_keys()), &command.action) {
+    match (command.check_keys_up_to(budget.max_keys(), || view.settings().version), &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
         (Ok(()), Action::Transaction(transaction)) => {
             transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
@@ -213,24 +213,25 @@ pub(super) fn evaluate_part(
 }
 
 impl Command {
-    /// Checks the limits on the keys that the command names.
+    /// Checks the limits on the keys that the command names. `version` is called only if there is a long key.
     ///
     /// # Errors
     /// A key is too long, or there are too many.
-    pub fn check_keys(&self) -> Result<(), CommandError> {
-        self.check_keys_up_to(MAX_KEYS_PER_COMMAND)
+    pub fn check_keys(&self, version: impl FnOnce() -> ClusterVersion) -> Result<(), CommandError> {
+        self.check_keys_up_to(MAX_KEYS_PER_COMMAND, version)
     }
 
-    pub(super) fn check_keys_up_to(&self, max: usize) -> Result<(), CommandError> {
+    pub(super) fn check_keys_up_to(
+        &self,
+        max: usize,
+        version: impl FnOnce() -> ClusterVersion,
+    ) -> Result<(), CommandError> {
         let (mut longest, mut count) = (0, 0);
         self.footprint(&mut |key, _| (longest, count) = (longest.max(key.name.len()), count + 1));
-        if longest > MAX_KEY_LEN {
-            Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN })
-        } else if count > max {
-            Err(CommandError::TooManyKeys { max })
-        } else {
-            Ok(())
+        if longest > MAX_V7_KEY_LEN {
+            version().check_named_key(longest)?;
         }
+        if count > max { Err(CommandError::TooManyKeys { max }) } else { Ok(()) }
     }
 }
 
@@ -390,6 +391,9 @@ impl<'a> Evaluation<'a> {
     /// Pays for changing a record, and closes the tree whose head it is.
     #[inline]
     fn begin_change(&mut self, key: &KeyBuf, value: Option<&Bytes>) -> Evaluated<()> {
+        if key.name.len() > MAX_KEY_LEN {
+            return Err(CommandError::KeyTooLong { len: key.name.len(), max: MAX_KEY_LEN }.into());
+        }
         if let Some(trees) = self.trees.as_mut().filter(|_| key.space.is_database()) {
             trees.remove(key.as_key());
         }

@@ -2,8 +2,14 @@
 //!
 //! They decide which commands fail, so all replicas must agree on them (E2): a change needs a new cluster version.
 
-/// The maximum key length, in bytes. Keys are copied and compared while a segment is locked, so they must be short.
-pub const MAX_KEY_LEN: usize = 4096;
+/// The most bytes in a stored key. Keys are copied and compared while a segment is locked, so they must be short. A
+/// command may name a longer one, but cannot create it.
+pub const MAX_KEY_LEN: usize = 32 << 10;
+/// The same at cluster version 7, where a command fails if it only names a longer key.
+pub const MAX_V7_KEY_LEN: usize = 4096;
+/// The most bytes in a channel, or in a pattern of channels. Keyspace notifications and libraries name channels after
+/// keys.
+pub const MAX_CHANNEL_LEN: usize = MAX_KEY_LEN + 1024;
 /// The default maximum value length, in bytes. A value is replicated and written whole, and delays the writes behind
 /// it.
 pub const DEFAULT_MAX_VALUE_LEN: usize = 16 << 20;
@@ -22,8 +28,8 @@ pub(crate) const MAX_PAGE_BYTES: usize = 32 << 20;
 /// The most work of a command or transaction. One unit takes about a nanosecond or less, so it delays conflicting
 /// commands by at most about half a second.
 pub const MAX_WORK: u64 = 1 << 29;
-/// The most bytes of data in a reply, or the maximum length of a key and a value if that is larger. A reply is built in
-/// memory.
+/// The most bytes of data in a reply, or 4 KiB more than the maximum value length if that is larger. A reply is built
+/// in memory.
 pub const MAX_REPLY_LEN: usize = 64 << 20;
 /// The most key and value bytes in the effects, not counting one value of the maximum length. Every replica holds them
 /// in memory, including during replay.
@@ -82,5 +88,5 @@ const _: () = {
         "all named keys and a range can be deleted"
     );
     assert!(MAX_WRITTEN_LEN + MAX_EFFECTS * CHANGE_OVERHEAD <= MAX_DRAFT_MEMORY, "any transaction fits in a draft");
-    assert!(MAX_KEYS_PER_COMMAND * MAX_KEY_LEN <= MAX_WRITTEN_LEN, "all named keys can be deleted, however long");
+    assert!(MAX_V7_KEY_LEN <= MAX_KEY_LEN && MAX_KEY_LEN <= u16::MAX as usize, "the length of a key takes two bytes");
 };

@@ -10,6 +10,7 @@ mod encoding;
 mod expiry;
 mod keys;
 mod limits;
+mod long_keys;
 mod notifications;
 mod open_trees;
 mod partial;

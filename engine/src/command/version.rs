@@ -5,6 +5,7 @@
 //! [`Action::Finalize`](super::Action::Finalize) raises the version for good. That command conflicts with all others,
 //! so every replica changes its version at the same point of the log.
 
+use super::{CommandError, MAX_KEY_LEN, MAX_V7_KEY_LEN};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -41,6 +42,25 @@ impl ClusterVersion {
     #[inline]
     pub fn allow(self, needed: Since) -> Result<(), NotFinalized> {
         if needed <= self.into() { Ok(()) } else { Err(NotFinalized { needed, current: self }) }
+    }
+
+    /// Returns the most bytes in a stored key.
+    pub const fn max_key_len(self) -> usize {
+        match self {
+            ClusterVersion::V7 => MAX_V7_KEY_LEN,
+            ClusterVersion::V8 => MAX_KEY_LEN,
+        }
+    }
+
+    /// Checks that a command may name a key of `len` bytes.
+    ///
+    /// # Errors
+    /// Version 7 refuses a key that it cannot store. Later versions find nothing under it.
+    pub fn check_named_key(self, len: usize) -> Result<(), CommandError> {
+        if self == ClusterVersion::V7 && len > MAX_V7_KEY_LEN {
+            return Err(CommandError::KeyTooLong { len, max: MAX_V7_KEY_LEN });
+        }
+        Ok(())
     }
 }
 

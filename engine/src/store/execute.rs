@@ -40,7 +40,7 @@ impl Store {
             return Ok(Reply::Written(context.revision));
         }
         if let Some(Prepared { reply, effects, messages, work }) =
-            command.prepared(context, self.settings().version, || self.is_in_order(context.revision))
+            command.prepared(context, || self.settings().version, || self.is_in_order(context.revision))
         {
             debug_assert!(
                 !command.is_transaction()

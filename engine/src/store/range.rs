@@ -17,8 +17,9 @@ use std::sync::{Arc, OnceLock};
 /// The initial and the maximum number of keys fetched from a segment at a time.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
-/// The most keys whose pinned versions a cut remembers.
+/// The most keys whose pinned versions a cut remembers, and the most bytes in each.
 const MAX_REMEMBERED: usize = 4096;
+const MAX_REMEMBERED_LEN: usize = 4096;
 /// The new keys that background work sorts each time that it locks a segment.
 const SORTED_PER_LOCK: usize = 512;
 
@@ -281,7 +282,7 @@ impl View for PinnedCut {
         let Some((file, offset)) = newest else { return Ok(None) };
         let known = if offset < length { Some(offset) } else { self.remembered.lock().get(&key.to_buf()).copied() };
         let Some(record) = file.version_at(file.record(known.unwrap_or(offset))?, length)? else { return Ok(None) };
-        if known.is_none() {
+        if known.is_none() && key.name.len() <= MAX_REMEMBERED_LEN {
             let mut remembered = self.remembered.lock();
             if remembered.len() == MAX_REMEMBERED {
                 remembered.clear();
@@ -316,7 +317,7 @@ impl View for PinnedCut {
         limit: usize,
         visit: &mut dyn FnMut(&[u8], Stored<'_>),
     ) -> Result<u64, Fault> {
-        view::scan_space(cursor, limit, self.segments.len(), |segment, digest, limit, found, passed| {
+        view::scan_space(cursor, limit, self.segments.len(), |segment, digest, limit, tally| {
             if self.segments[segment].totals.spaces.of(space).keys == 0 {
                 return Ok(1 << 32);
             }
@@ -325,11 +326,11 @@ impl View for PinnedCut {
             let step = self.with(segment, |installed| installed.scan_step(digest.into()..1 << 32, limit))?;
             step.read(&file, Reading::Records, &mut |_, record| {
                 if record.key.space != space {
-                    *passed += 1;
+                    tally.passed += 1;
                 } else if let Some(record) = file.version_at(*record, length)?
                     && let Some(stored) = file.stored(&record)?
                 {
-                    *found += 1;
+                    tally.add(record.key);
                     visit(record.key.name, stored);
                 }
                 Ok(())

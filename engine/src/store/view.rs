@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::range::merge;
-use crate::command::{Order, Range, Settings};
+use crate::command::{MAX_KEY_LEN, Order, Range, Settings};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
@@ -17,6 +17,10 @@ const LONG_VALUE: u32 = 4 << 10;
 /// With the default limit of 10, a million such records take a hundred calls.
 const PASSED_PER_KEY: usize = 1 << 10;
 const MAX_PASSED: usize = 64 << 10;
+/// A scan ends once its keys have this many bytes. It checks that after about `KEYS_PER_STEP` keys, which have at most
+/// as many bytes again.
+const MAX_SCANNED_BYTES: usize = 16 << 20;
+const KEYS_PER_STEP: usize = MAX_SCANNED_BYTES / MAX_KEY_LEN;
 
 /// Locked segments. They are locked in ascending order to prevent deadlock.
 pub(super) struct Locked<'s> {
@@ -120,16 +124,16 @@ impl View for Locked<'_> {
         visit: &mut dyn FnMut(&[u8], Stored<'_>),
     ) -> Result<u64, Fault> {
         let guards = self.all();
-        scan_space(cursor, limit, guards.len(), |segment, digest, limit, found, passed| {
+        scan_space(cursor, limit, guards.len(), |segment, digest, limit, tally| {
             let installed = guards[segment].installed();
             if installed.count(space).keys == 0 {
                 return Ok(1 << 32);
             }
             installed.scan(digest, limit, &mut |record| {
                 if record.key.space != space {
-                    *passed += 1;
+                    tally.passed += 1;
                 } else if let Some(stored) = installed.stored_of(record)? {
-                    *found += 1;
+                    tally.add(record.key);
                     visit(record.key.name, stored);
                 }
                 Ok(())
@@ -151,22 +155,37 @@ pub(super) fn random_cursor(seed: u64, segments: u16) -> u64 {
     seed % (u64::from(segments) << 32)
 }
 
-/// Like [`scan`], for the keys of one space. `step` counts the keys that it finds, and in its last argument the records
-/// of other spaces that it passes.
+/// What a scan of one space has met so far.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// The keys of the space, and the bytes of their names.
+    found: usize,
+    bytes: usize,
+    /// The records of other spaces.
+    pub(super) passed: usize,
+}
+
+impl Tally {
+    pub(super) fn add(&mut self, key: Key<'_>) {
+        self.found += 1;
+        self.bytes += key.name.len();
+    }
+}
+
+/// Like [`scan`], for the keys of one space. `step` counts what it meets.
 pub(super) fn scan_space(
     cursor: u64,
     limit: usize,
     segments: usize,
-    mut step: impl FnMut(usize, u32, usize, &mut usize, &mut usize) -> Result<u64, Fault>,
+    mut step: impl FnMut(usize, u32, usize, &mut Tally) -> Result<u64, Fault>,
 ) -> Result<u64, Fault> {
-    let (mut passed, max_passed) = (0, limit.saturating_mul(PASSED_PER_KEY).min(MAX_PASSED));
+    let (mut tally, max_passed) = (Tally::default(), limit.saturating_mul(PASSED_PER_KEY).min(MAX_PASSED));
     scan(cursor, limit, segments, |segment, digest, left, found| {
         // A step has a fixed cost, so it includes the other records to be expected among the remaining keys.
-        let others = left.saturating_mul(passed / (*found + 1)).min(max_passed - passed);
-        let covered = step(segment, digest, left.saturating_add(others), found, &mut passed)?;
-        if passed >= max_passed {
-            *found = limit;
-        }
+        let left = left.min(KEYS_PER_STEP);
+        let others = left.saturating_mul(tally.passed / (tally.found + 1)).min(max_passed - tally.passed);
+        let covered = step(segment, digest, left + others, &mut tally)?;
+        *found = if tally.passed >= max_passed || tally.bytes >= MAX_SCANNED_BYTES { limit } else { tally.found };
         Ok(covered)
     })
 }

@@ -33,7 +33,8 @@ use crate::command::family::set::SetOperation;
 use crate::command::family::stream::{StreamCommand, StreamOperation};
 use crate::command::{
     Action, ClusterVersion, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand,
-    ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, Settings, StringCommand,
+    ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_V7_KEY_LEN, Range, RangeQuery, Reply, SetCommand, Settings,
+    StringCommand,
 };
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -91,9 +92,13 @@ impl Model {
     pub fn execute(&mut self, command: &Command, context: Context) -> Reply {
         let names = names(command);
         let longest = names.iter().map(|name| name.len()).max().unwrap_or(0);
+        let (is_version_7, before) =
+            (self.settings.version == ClusterVersion::V7, (longest > MAX_KEY_LEN).then(|| self.clone()));
         let mut execution = Execution { model: self, database: command.database, context };
         let result = match &command.action {
-            _ if longest > MAX_KEY_LEN => Err(CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN }),
+            _ if is_version_7 && longest > MAX_V7_KEY_LEN => {
+                Err(CommandError::KeyTooLong { len: longest, max: MAX_V7_KEY_LEN })
+            }
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
@@ -117,6 +122,12 @@ impl Model {
             Action::Sort(command) => execution.sort(command),
             Action::Stream(command) => execution.streams(command),
         };
+        if let Some(before) = before
+            && let Some(len) = self.entries.keys().map(|key| key.name.len()).find(|len| *len > MAX_KEY_LEN)
+        {
+            *self = before;
+            return Reply::Failed(CommandError::KeyTooLong { len, max: MAX_KEY_LEN });
+        }
         result.unwrap_or_else(Reply::Failed)
     }
 

@@ -26,8 +26,8 @@ pub use row::row_command;
 use super::state::{Record, Records};
 use crate::command::family::sorted_set::SortedSetOperation;
 use crate::command::{
-    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, SortedSetCommand, StreamCommand, Transaction,
-    Unmet,
+    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, MAX_V7_KEY_LEN, Publish, SortedSetCommand, StreamCommand,
+    Transaction, Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -120,7 +120,8 @@ pub fn records() -> impl Strategy<Value = Records> {
     let expires_at_ms = prop_oneof![2 => Just(0), 1 => START_MS - 100..START_MS + 900];
     let record = (value(), expires_at_ms)
         .prop_map(|(value, expires_at_ms)| Record { expires_at_ms, ..Record::new(ValueType::String, value) });
-    vec((key_in_database(), record), 0..30).prop_map(Records::from_iter)
+    let key = key_in_database().prop_filter("can be stored", |key| key.name.len() <= MAX_KEY_LEN);
+    vec((key, record), 0..30).prop_map(Records::from_iter)
 }
 
 /// Generates any command, including transactions.
@@ -186,13 +187,13 @@ fn unmet() -> impl Strategy<Value = Unmet> {
     select(vec![Unmet::Skip, Unmet::Fail])
 }
 
-/// Generates one of about twenty keys, or rarely a key at or just above the length limit.
+/// Generates one of about twenty keys, or rarely a key at or just above the length limit of a version.
 pub fn key() -> impl Strategy<Value = Bytes> {
     let usual = select(vec![&b""[..], b"a", b"aa", b"ab", b"b", b"ba", b"c", b"a*", b"a%", b"\xff", b"\xff\xff"]);
     prop_oneof![
         200 => usual.prop_map(Bytes::from_static),
         60 => select(collection::KEYS).prop_map(Bytes::from),
-        1 => (MAX_KEY_LEN..=MAX_KEY_LEN + 1).prop_map(|len| Bytes::from(vec![b'k'; len])),
+        1 => select(vec![MAX_V7_KEY_LEN, MAX_V7_KEY_LEN + 1, MAX_KEY_LEN, MAX_KEY_LEN + 1]).prop_map(|len| Bytes::from(vec![b'k'; len])),
     ]
 }
 

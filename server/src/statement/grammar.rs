@@ -6,8 +6,8 @@ use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT,
-    Order, Put, PutMode, RangeQuery, RowCommand, RowOperation, StringCommand, Unmet,
+    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order, Put,
+    PutMode, RangeQuery, RowCommand, RowOperation, StringCommand, Unmet,
 };
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
@@ -321,7 +321,7 @@ fn field(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
 }
 
 fn key(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    let (key, offset) = tokens.text("a key in single quotes", "key", MAX_KEY_LEN)?;
+    let (key, offset) = tokens.text("a key in single quotes", "key", usize::MAX)?;
     count_name(tokens, offset).map(|()| key)
 }
 

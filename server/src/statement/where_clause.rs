@@ -4,7 +4,7 @@ use super::error::Failure;
 use super::token::Tokens;
 use bytes::Bytes;
 use skink_engine::command::family::database::MAX_RANKED_KEYS;
-use skink_engine::command::{DatabaseCommand, MAX_KEY_LEN, MAX_RANGE_LIMIT, Order, Pattern, Range, RangeQuery};
+use skink_engine::command::{DatabaseCommand, MAX_RANGE_LIMIT, Order, Pattern, Range, RangeQuery};
 use std::ops::Bound;
 
 /// Parses the conditions after `WHERE`, joined by `AND`.
@@ -17,7 +17,7 @@ pub(super) fn conditions(tokens: &mut Tokens<'_>) -> Result<RangeQuery, Failure>
             if query.pattern.is_some() {
                 return Err(Failure::new(offset, "only one LIKE is allowed"));
             }
-            let (pattern, _) = tokens.text("a pattern in single quotes", "pattern", MAX_KEY_LEN)?;
+            let (pattern, _) = tokens.text("a pattern in single quotes", "pattern", usize::MAX)?;
             query.pattern = Some(Pattern::Like(pattern));
             Range::all()
         } else {
@@ -120,5 +120,5 @@ fn comparison(tokens: &mut Tokens<'_>) -> Result<Range, Failure> {
 }
 
 fn bound(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    Ok(tokens.text("a key in single quotes", "key", MAX_KEY_LEN)?.0)
+    Ok(tokens.text("a key in single quotes", "key", usize::MAX)?.0)
 }

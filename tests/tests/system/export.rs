@@ -117,6 +117,18 @@ fn export_ignores_later_writes() {
 }
 
 #[test]
+fn longest_keys_are_exported_and_imported() {
+    let _watchdog = Watchdog::minutes(5, "longest_keys_are_exported_and_imported");
+    let [source, target] = [(); 2].map(|()| Server::start(&[]));
+    let prefix = "k".repeat((32 << 10) - ":stream".len());
+    skink_tests::collections::fill(&source, &prefix, 0..40);
+    query::<()>(&source, &format!("SET {prefix}:string value"));
+    let exported = succeed(&source, &["export"], "").out;
+    succeed(&target, &["import"], &exported);
+    assert!(exported.contains(&prefix) && succeed(&target, &["export"], "").out == exported);
+}
+
+#[test]
 fn damaged_input_writes_nothing() {
     let _watchdog = Watchdog::minutes(5, "damaged_input_writes_nothing");
     let server = Server::start(&["--max-value-mb", "1"]);

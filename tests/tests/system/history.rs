@@ -115,7 +115,8 @@ fn flood_of_one_user_evicts_no_event_of_another() {
     fs::write(&users, "user default on nopass ~* +@all\nuser app on >secret ~* +@all -@admin\n").unwrap();
     let mut server = Server::start(&["--acl-file", users.path().to_str().unwrap()]);
     let mut wire = server.wire();
-    let mut requests = pipeline(&["FLUSHDB", "EXPORT BEGIN", "EXPORT END", "EVAL redis.call('GET',('k'):rep(5000)) 0"]);
+    let mut requests =
+        pipeline(&["FLUSHDB", "EXPORT BEGIN", "EXPORT END", "EVAL redis.call('INCR',('k'):rep(40000)) 0"]);
     requests.extend(request(&[b"STATEMENT", b"DELETE WHERE KEY LIKE 'a%'"]));
     for (user, repeats) in [("default", 1), ("app", 510)] {
         wire.exchange(&format!("AUTH {user} secret"), "+OK");

@@ -7,8 +7,8 @@
 
 use crate::command::family::database::Flush;
 use crate::command::{
-    Action, ClusterVersion, Command, CommandError, Context, Effect, Effects, Guard, MAX_KEY_LEN, Message, Reply, Since,
-    Transaction, max_record_value_len,
+    Action, ClusterVersion, Command, CommandError, Context, Effect, Effects, Guard, MAX_V7_KEY_LEN, Message, Reply,
+    Since, Transaction, max_record_value_len,
 };
 use crate::key::ValueType;
 use serde::{Deserialize, Serialize};
@@ -43,11 +43,11 @@ impl Command {
     pub(crate) fn prepared(
         &self,
         context: Context,
-        version: ClusterVersion,
+        version: impl Fn() -> ClusterVersion,
         is_in_order: impl Fn() -> bool,
     ) -> Option<Prepared<'_>> {
         match &self.action {
-            Action::Apply(apply) if apply.refusal(context, version).is_none() => {
+            Action::Apply(apply) if apply.refusal(context, version()).is_none() => {
                 let Apply { effects, messages, .. } = &**apply;
                 Some(Prepared { reply: Reply::Written(context.revision), effects, messages, work: apply.work() })
             }
@@ -80,7 +80,8 @@ impl Apply {
     /// Returns the first cluster version that has its records.
     pub(in crate::command) fn since(&self) -> Since {
         let is_chunked = |effect: &Effect| matches!(effect, Effect::Put { value_type: ValueType::ChunkedString, .. });
-        if self.effects.iter().any(is_chunked) { Since::V8 } else { Since::V7 }
+        let has_long_key = |effect: &Effect| effect.key().is_some_and(|key| key.name.len() > MAX_V7_KEY_LEN);
+        if self.effects.iter().any(|effect| is_chunked(effect) || has_long_key(effect)) { Since::V8 } else { Since::V7 }
     }
 
     /// Returns the reply if the command has no effect here.
@@ -103,9 +104,9 @@ impl Apply {
     fn is_valid(&self, max_value_len: usize, version: ClusterVersion) -> bool {
         let fits = |effect: &Effect| match effect {
             Effect::Put { key, value, .. } => {
-                key.name.len() <= MAX_KEY_LEN && value.len() <= max_record_value_len(max_value_len, version)
+                key.name.len() <= version.max_key_len() && value.len() <= max_record_value_len(max_value_len, version)
             }
-            Effect::Delete { key } => key.name.len() <= MAX_KEY_LEN,
+            Effect::Delete { key } => key.name.len() <= version.max_key_len(),
             Effect::Flush => true,
         };
         self.effects.iter().all(fits) && self.effects.is_sorted_by(|one, next| one.key() < next.key())

@@ -4,9 +4,10 @@
 //! A unit of any limit also takes at most a few bytes of memory. An evaluation that may fail at this replica alone
 //! therefore [claims](memory::claim) memory as it spends.
 
+use crate::command::family::database::FLUSH_ADVICE;
 use crate::command::sizes::BACKLOG_FACTOR;
 use crate::command::{
-    CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
+    CommandError, MAX_EFFECTS, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_V7_KEY_LEN, MAX_WORK,
     MAX_WRITTEN_LEN,
 };
 use crate::env::memory::{self, CLAIM_STEP, OutOfMemory, Purpose};
@@ -37,7 +38,7 @@ impl Limit {
     pub fn max(self, max_value_len: usize) -> u64 {
         match self {
             Limit::Work => MAX_WORK,
-            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_KEY_LEN) as u64,
+            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_V7_KEY_LEN) as u64,
             Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
             Limit::Effects => MAX_EFFECTS as u64,
             Limit::RangeDeletions => MAX_RANGE_LIMIT.into(),
@@ -61,9 +62,8 @@ impl Limit {
                  note that commands such as APPEND, EXPIRE and COPY may each rewrite the whole value"
             ),
             Limit::Effects => format!(
-                "the command or transaction would change more than {max} keys, so it had no effect; to empty a large \
-                 database while others have keys, repeat \
-                 STATEMENT \"DELETE WHERE KEY LIKE '%' LIMIT {MAX_RANGE_LIMIT}\""
+                "the command or transaction would change more than {max} keys, so it had no effect; change fewer \
+                 at a time; {FLUSH_ADVICE}"
             ),
             Limit::RangeDeletions => format!(
                 "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys \

@@ -109,7 +109,9 @@ impl Transaction {
                 })?;
             let error = match reply {
                 // The limits are the transaction's, so they cancel all commands in both modes.
-                Reply::Failed(CommandError::OverLimit { .. } | CommandError::OutOfMemory(_)) => {
+                Reply::Failed(
+                    CommandError::OverLimit { .. } | CommandError::KeyTooLong { .. } | CommandError::OutOfMemory(_),
+                ) => {
                     return Ok(Outcome::without_effect(reply));
                 }
                 Reply::Failed(error) if self.all_or_nothing => error,

@@ -130,7 +130,7 @@ pub trait View {
     ) -> Result<(), Fault>;
 
     /// Visits about `limit` keys of one space from `cursor`, in a stable, implementation-defined order, or fewer if it
-    /// passes many records of other spaces. Returns the next cursor, or 0 at the end.
+    /// passes many records of other spaces or the keys are long. Returns the next cursor, or 0 at the end.
     ///
     /// A full scan, from cursor 0 back to 0, visits every key that exists throughout the scan.
     fn scan(

@@ -154,7 +154,7 @@ impl<'a> Overlay<'a> {
         WriteSet::default().over(base, revision)
     }
 
-    /// Returns an overlay on nothing, for commands on strings. Their effects and replies depend on no setting.
+    /// Returns an overlay on nothing, for commands on strings. One that succeeds on it does the same with any settings.
     pub(super) fn empty(revision: Revision) -> Self {
         Overlay { base: None, settings: Settings::at(ClusterVersion::OLDEST), revision, writes: WriteSet::default() }
     }

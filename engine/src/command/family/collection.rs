@@ -3,7 +3,7 @@
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{CommandError, Form, Item, Limit, MAX_KEY_LEN, Order, Pattern, Reply, Sequence, Walk};
+use crate::command::{CommandError, Form, Item, Limit, Order, Pattern, Reply, Sequence, Walk};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -126,6 +126,8 @@ impl MemberScan {
     pub const WHOLE_LEN: u64 = 128;
     /// It does so only if no member or value has more bytes than this.
     pub const WHOLE_ELEMENT_LEN: usize = 64;
+    /// The most bytes in a pattern.
+    const MAX_PATTERN_LEN: usize = 4096;
 
     /// Replies with the next cursor and the matching members. These must be the first `members` entries of the tree,
     /// under their [`member_key`] with `prefix`. `sort_key` orders a result that is complete, by member and value.
@@ -143,8 +145,9 @@ impl MemberScan {
             return Err(CommandError::Other(error.into()).into());
         }
         let pattern_len = self.pattern.as_ref().map_or(0, Pattern::len) as u64;
-        if pattern_len > MAX_KEY_LEN as u64 {
-            return Err(CommandError::TooLarge(format!("a pattern may have at most {MAX_KEY_LEN} bytes").into()).into());
+        if pattern_len > MemberScan::MAX_PATTERN_LEN as u64 {
+            let text = format!("a pattern may have at most {} bytes", MemberScan::MAX_PATTERN_LEN);
+            return Err(CommandError::TooLarge(text.into()).into());
         }
         cx.spend(Limit::Work, 512 * pattern_len)?;
         let (matcher, mut found) = (self.pattern.as_ref().map(Pattern::matcher), Sequence::new(Form::Array));

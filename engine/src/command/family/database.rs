@@ -10,8 +10,8 @@ use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::sizes::MAX_PAGE_BYTES;
 use crate::command::{
-    CommandError, Description, Entry, EventClass, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Order, Pattern, Range,
-    RangeQuery, Reply, Stored, Usage, Walk,
+    CommandError, Description, Entry, EventClass, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Matcher, Order, Pattern,
+    Range, RangeQuery, Reply, Stored, Usage, Walk,
 };
 use crate::key::{Key, KeyHash, Space, ValueType};
 use bytes::Bytes;
@@ -28,6 +28,9 @@ pub const MAX_RANKED_KEYS: u32 = 1000;
 const SAMPLE_LEN: usize = 16;
 /// Deleting this many keys one by one takes only milliseconds.
 pub(crate) const FEW_KEYS: u64 = 4096;
+
+/// The way out for a transaction or script whose flush of a database exceeds a limit.
+pub const FLUSH_ADVICE: &str = "outside of transactions and scripts, FLUSHDB has no limit";
 
 /// A command on a whole database or a range of its keys.
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -122,6 +125,18 @@ impl DatabaseCommand {
     }
 }
 
+/// Returns whether a key has not expired, and matches the pattern if there is one.
+fn is_selected(cx: &mut Evaluation<'_>, matcher: Option<&Matcher>, key: &[u8], stored: Stored<'_>) -> Evaluated<bool> {
+    if !stored.is_visible_at(cx.context.now_ms) {
+        return Ok(false);
+    }
+    let Some((is_match, work)) = matcher.map(|matcher| matcher.examine(key)) else { return Ok(true) };
+    if work > 0 {
+        cx.spend(Limit::Work, work)?;
+    }
+    Ok(is_match)
+}
+
 /// Visits every key in a query's range, with its version if it matches the pattern and has not expired.
 fn walk(
     cx: &mut Evaluation<'_>,
@@ -130,8 +145,7 @@ fn walk(
 ) -> Evaluated<()> {
     let (view, matcher, mut result) = (cx.view, query.pattern.as_ref().map(Pattern::matcher), Ok(Walk::On));
     view.walk(cx.database, &query.narrowed(), query.order, &mut |key, stored| {
-        let matches = stored.is_visible_at(cx.context.now_ms) && matcher.as_ref().is_none_or(|it| it.matches(key));
-        result = visit(cx, key, matches.then_some(stored));
+        result = is_selected(cx, matcher.as_ref(), key, stored).and_then(|it| visit(cx, key, it.then_some(stored)));
         *result.as_ref().unwrap_or(&Walk::Stop)
     })?;
     result.map(drop)
@@ -247,21 +261,29 @@ fn flush(cx: &mut Evaluation<'_>) -> Evaluated {
 }
 
 fn scan(
-    cx: &Evaluation<'_>,
+    cx: &mut Evaluation<'_>,
     cursor: u64,
     limit: u32,
     pattern: Option<&Pattern>,
     type_name: Option<&[u8]>,
 ) -> Evaluated {
-    let (mut keys, matcher) = (Vec::new(), pattern.map(Pattern::matcher));
-    let cursor = cx.view.scan(cx.database, cursor, limit.clamp(1, MAX_RANGE_LIMIT) as usize, &mut |key, stored| {
-        if stored.is_visible_at(cx.context.now_ms)
-            && type_name.is_none_or(|name| name.eq_ignore_ascii_case(stored.value_type.name().as_bytes()))
-            && matcher.as_ref().is_none_or(|matcher| matcher.matches(key))
+    let (view, database, matcher) = (cx.view, cx.database, pattern.map(Pattern::matcher));
+    let (mut keys, mut result) = (Vec::new(), Ok(()));
+    let mut visit = |key: &[u8], stored: Stored<'_>| -> Evaluated<()> {
+        if type_name.is_none_or(|name| name.eq_ignore_ascii_case(stored.value_type.name().as_bytes()))
+            && is_selected(cx, matcher.as_ref(), key, stored)?
         {
+            cx.spend(Limit::ReplyBytes, key.len() as u64)?;
             keys.push(Reply::Bytes(Bytes::copy_from_slice(key)));
         }
+        Ok(())
+    };
+    let cursor = view.scan(database, cursor, limit.clamp(1, MAX_RANGE_LIMIT) as usize, &mut |key, stored| {
+        if result.is_ok() {
+            result = visit(key, stored);
+        }
     })?;
+    result?;
     Ok(Reply::Array(vec![Reply::Bytes(cursor.to_string().into()), Reply::Array(keys)]))
 }
 

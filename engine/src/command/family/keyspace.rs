@@ -2,7 +2,7 @@
 
 use super::chunks::{put_expiry, read_integer};
 use super::preview;
-use crate::command::Since::Always;
+use crate::command::Since::{Always, V8};
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::{OrphanPart, Tree, reap};
@@ -45,6 +45,8 @@ pub enum KeyspaceCommand {
     /// Replies with an array of [`Reply::Value`], [`Reply::Missing`] or [`Reply::Collection`]. Collections of these
     /// `types` come with their first elements: about 1000, or fewer if they are long.
     Read { keys: Vec<Bytes>, types: Vec<ValueType> },
+    /// Deletes keys as a flush does: also those that have expired, and without `del` events. Replies with their number.
+    Purge { keys: Vec<Bytes> },
 }
 
 /// How a number gives a time. Replies are rounded to the nearest second.
@@ -105,6 +107,7 @@ impl KeyspaceCommand {
             Self::Delete { keys } | Self::Sweep { keys } => {
                 (Always, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false)
             }
+            Self::Purge { keys } => (V8, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
             Self::DeleteIf { key, .. } => (Always, Keys::one(key), Usage::Take, Cost::SMALL, false),
             Self::Read { keys, .. } => {
                 (Always, Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false)
@@ -134,6 +137,7 @@ impl KeyspaceCommand {
         Ok(match self {
             Self::Delete { keys } => delete(cx, keys, Target::Visible)?,
             Self::Sweep { keys } => delete(cx, keys, Target::Expired)?,
+            Self::Purge { keys } => delete(cx, keys, Target::Stored)?,
             Self::DeleteIf { key, condition, unmet } => match (condition.check(cx, key, cx.lookup(key)?)?, unmet) {
                 (None, _) => delete(cx, std::slice::from_ref(key), Target::Visible)?,
                 (Some(_), Unmet::Skip) => flag(false),
@@ -171,6 +175,7 @@ impl KeyspaceCommand {
 enum Target {
     Visible,
     Expired,
+    Stored,
 }
 
 fn delete(cx: &mut Evaluation<'_>, keys: &[Bytes], target: Target) -> Evaluated {
@@ -182,6 +187,7 @@ fn delete(cx: &mut Evaluation<'_>, keys: &[Bytes], target: Target) -> Evaluated 
                 .view
                 .stored(Key::new(cx.database, key))?
                 .is_some_and(|stored| !stored.is_visible_at(cx.context.now_ms)),
+            Target::Stored => cx.view.contains(Key::new(cx.database, key))?,
         };
         if is_target && (keys.len() == 1 || seen.insert(key)) {
             cx.delete(key)?;

@@ -10,9 +10,7 @@ use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{
-    CommandError, Description, Double, EventClass, Form, Item, Keys, Limit, MAX_KEY_LEN, Order, Reply, Sequence,
-};
+use crate::command::{CommandError, Description, Double, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence};
 use crate::command::{Usage, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -79,7 +77,7 @@ impl Strings {
         };
         cx.spend(Limit::Work, WORK_PER_LOOKUP + (prefix.len() + element.len() + suffix.len()) as u64)?;
         let name = [prefix, self.get(element), suffix].concat();
-        let Some(stored) = (if name.len() > MAX_KEY_LEN { None } else { cx.lookup(&name)? }) else { return Ok(None) };
+        let Some(stored) = cx.lookup(&name)? else { return Ok(None) };
         match (stored.value_type.shown(), field) {
             (ValueType::String, None) => {
                 let value = read_all(cx, &name, Some(stored))?;

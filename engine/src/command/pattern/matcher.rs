@@ -7,7 +7,7 @@
 //! Backtracking takes a few steps per key byte on ordinary patterns, but one step per pattern element on adversarial
 //! ones. The bit-parallel NFA takes 1/64 of that worst case for any pattern, but has to build a table first.
 
-use crate::command::MAX_KEY_LEN;
+use crate::command::{MAX_CHANNEL_LEN, MAX_V7_KEY_LEN};
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
@@ -58,7 +58,7 @@ impl Element {
 /// A compiled pattern.
 #[derive(Debug)]
 pub struct Matcher {
-    /// `None` if there are more elements than the longest key has bytes, so that no key can match.
+    /// `None` if there are more elements than the longest key or channel has bytes, so that none can match.
     elements: Option<Vec<Element>>,
     /// Whether a wildcard (`*` or `%`) precedes each element. The extra last entry is for a trailing wildcard.
     runs: Vec<bool>,
@@ -72,7 +72,7 @@ impl Matcher {
         for part in parts {
             match part {
                 None => runs[elements.len()] = true,
-                Some(_) if elements.len() == MAX_KEY_LEN => {
+                Some(_) if elements.len() == MAX_CHANNEL_LEN => {
                     return Matcher { elements: None, runs: Vec::new(), ways: OnceLock::new() };
                 }
                 Some(element) => {
@@ -86,12 +86,22 @@ impl Matcher {
 
     /// Returns whether the key matches.
     pub fn matches(&self, key: &[u8]) -> bool {
+        self.examine(key).0
+    }
+
+    /// Returns whether the key matches, and the units of [work](crate::command::MAX_WORK) that this has taken. Only the
+    /// NFA of a pattern that is too long for any key of version 7 counts. It takes up to 17 million units for one key.
+    pub fn examine(&self, key: &[u8]) -> (bool, u64) {
         let Some(elements) = self.elements.as_ref().filter(|elements| elements.len() <= key.len()) else {
-            return false;
+            return (false, 0);
         };
         let steps = STEPS * (key.len() + elements.len());
-        self.backtrack(elements, key, steps)
-            .unwrap_or_else(|| self.ways.get_or_init(|| Nfa::new(elements, &self.runs)).lead_through(key))
+        if let Some(is_match) = self.backtrack(elements, key, steps) {
+            return (is_match, 0);
+        }
+        let nfa = self.ways.get_or_init(|| Nfa::new(elements, &self.runs));
+        let work = if elements.len() > MAX_V7_KEY_LEN { key.len() * nfa.words } else { 0 };
+        (nfa.lead_through(key), work as u64)
     }
 
     /// Matches by backtracking. Returns `None` if that takes more than `steps` steps.
@@ -161,7 +171,7 @@ impl Nfa {
 #[cfg(test)]
 mod tests {
     use super::Nfa;
-    use crate::command::{MAX_KEY_LEN, Pattern};
+    use crate::command::{MAX_CHANNEL_LEN, Pattern};
     use crate::testing::strategies;
     use proptest::prelude::*;
 
@@ -179,7 +189,7 @@ mod tests {
 
     #[test]
     fn hostile_pattern_falls_back_to_nfa() {
-        let key = "a".repeat(MAX_KEY_LEN);
+        let key = "a".repeat(4096);
         for (pattern, is_match) in [
             (format!("*{}b", "[a-z]".repeat(800)), false),
             (format!("{}b", "a*".repeat(2000)), false),
@@ -197,9 +207,17 @@ mod tests {
     }
 
     #[test]
+    fn only_long_hostile_pattern_counts_as_work() {
+        let examine = |pattern: String| Pattern::Glob(pattern.into()).matcher().examine(&[b'a'; 6000]);
+        assert_eq!(examine(format!("*{}b", "a".repeat(4095))), (false, 0));
+        assert_eq!(examine(format!("*{}b", "a".repeat(4096))), (false, 6000 * 65));
+        assert_eq!(examine(format!("{}*", "a".repeat(5000))), (true, 0));
+    }
+
+    #[test]
     fn overlong_pattern_is_discarded_and_matches_nothing() {
-        let long = Pattern::Like("_".repeat(MAX_KEY_LEN + 1).into());
-        assert!(long.matcher().elements.is_none() && !long.matches(&[0; MAX_KEY_LEN]));
+        let long = Pattern::Like("_".repeat(MAX_CHANNEL_LEN + 1).into());
+        assert!(long.matcher().elements.is_none() && !long.matches(&[0; MAX_CHANNEL_LEN]));
         assert!(Pattern::Like("%".repeat(1 << 20).into()).matches(b"k"));
     }
 }

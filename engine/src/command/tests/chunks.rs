@@ -55,7 +55,7 @@ proptest! {
         let mut states = [ClusterVersion::V7, ClusterVersion::V8].map(MapState::at);
         let notify = Command::from(Action::SetNotifications("AKEn".parse().unwrap()));
         states.iter_mut().for_each(|state| drop(state.execute(&notify, steps[0].context)));
-        for step in &steps {
+        for step in steps.iter().filter(|step| step.command.check_keys(|| ClusterVersion::V7).is_ok()) {
             let [plain, chunked] = states.each_mut().map(|state| {
                 let Outcome { reply, effects, messages } = state.evaluate(&step.command, step.context);
                 state.commit(&step.command, effects, step.context);

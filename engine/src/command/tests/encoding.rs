@@ -151,6 +151,7 @@ fn keyspace(database: Space) -> Vec<KeyspaceCommand> {
     let tree = TreeId::new(Revision::from_raw(7), 1);
     let (owner, previous, nodes) = (KeyBuf::new(database, key()), Some(tree.node(2)), vec![tree.node(3)]);
     all.push(KeyspaceCommand::Reap { parts: vec![OrphanPart { tree, owner, previous, nodes, is_last: true }] });
+    all.push(KeyspaceCommand::Purge { keys: keys() });
     all
 }
 

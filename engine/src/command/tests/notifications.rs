@@ -1,7 +1,7 @@
 //! Keyspace notifications and messages. The names and order of events are compared with a real server elsewhere.
 
 use super::{Session, put};
-use crate::command::{Action, Command, Expiry, Guard, Message, Publish, Put, PutMode, Transaction};
+use crate::command::{Action, Command, Expiry, Guard, KeyspaceCommand, Message, Publish, Put, PutMode, Transaction};
 use crate::key::{KeyBuf, ValueType};
 use crate::testing::model::Model;
 use crate::testing::state::MapState;
@@ -24,7 +24,8 @@ proptest! {
             model.execute(&command, context);
             state.commit(&command, outcome.effects, context);
             // A flush has no events.
-            if command.flush().is_some() {
+            let is_purge = |part: &Command| matches!(part.action, Action::Keyspace(KeyspaceCommand::Purge { .. }));
+            if command.flush().is_some() || command.parts().iter().any(is_purge) {
                 continue;
             }
             let mut events = BTreeMap::<KeyBuf, Vec<_>>::new();

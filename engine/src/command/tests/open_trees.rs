@@ -50,7 +50,7 @@ proptest! {
         for (step, (kind, left)) in steps.iter().zip(shortages) {
             let shortage = LIMITS.get(kind).map(|limit| (*limit, left * [1000, 2, 60, 1, 1000][kind]));
             let context = Context { revision: Revision::from_raw(1 + step.context.revision.get() / 20), ..step.context };
-            for command in step.command.parts().iter().filter(|part| part.check_keys().is_ok()) {
+            for command in step.command.parts() {
                 comparison.execute(command, context, shortage);
             }
         }

@@ -25,13 +25,14 @@ use std::path::Path;
 /// Records are padded to a power of two up to this length, and beyond it to a multiple of it.
 const PADDING_STEP: usize = 256;
 
-/// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element.
+/// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element, an
+/// anchor holds a key, and a delivery's record holds an element and a key.
 pub const fn max_record_value_len(max_value_len: usize, version: ClusterVersion) -> usize {
     let longest_entry = match version {
         ClusterVersion::V7 => max_value_len,
         ClusterVersion::V8 => max_entry_len(max_value_len),
     };
-    longest_entry + 2 * ENTRY_MARGIN
+    longest_entry + ENTRY_MARGIN + version.max_key_len()
 }
 
 /// Identifies a tree with nodes: the revision that wrote its first node (8 bytes), and an ordinal within that revision

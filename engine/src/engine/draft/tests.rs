@@ -4,7 +4,7 @@ use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError};
 use crate::command::{
     Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY,
-    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply,
+    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -76,7 +76,7 @@ fn guard_fails_at_any_other_revision_or_time() {
     let mut draft = begin(&engine, 7, 1000);
     draft.evaluate(&put("key", "value")).unwrap();
     let (context, command) = close(&mut draft).unwrap();
-    assert!(command.prepared(context, ClusterVersion::NEWEST, || true).is_some());
+    assert!(command.prepared(context, || ClusterVersion::NEWEST, || true).is_some());
     assert!(!command.is_blind(), "recovery must not take its write for granted");
     let instance = context.revision.instance();
     for (revision, now_ms) in
@@ -161,7 +161,7 @@ fn drafted_effects_are_bounded_for_the_whole_draft() {
     let kept = (0..40).filter_map(|_| {
         draft.evaluate(&rewrite).unwrap();
         let (context, command) = close(&mut draft).unwrap();
-        command.prepared(context, ClusterVersion::NEWEST, || true).map(drop)
+        command.prepared(context, || ClusterVersion::NEWEST, || true).map(drop)
     });
     assert_eq!(kept.count(), 16);
 }
@@ -208,7 +208,11 @@ fn misplaced_or_malformed_records_have_no_effect() {
     draft.evaluate(&Publish { channel: "channel".into(), message: "text".into(), is_sharded: false }.into()).unwrap();
     let (context, command) = close(&mut draft).unwrap();
     assert_eq!(engine.store().execute(&command, Context { now_ms: 1001, ..context }).unwrap(), Reply::Aborted);
-    for invalid in [Effect::Flush, Effect::Delete { key: "key".into() }, Effect::Delete { key: [b'z'; 5000].into() }] {
+    for invalid in [
+        Effect::Flush,
+        Effect::Delete { key: "key".into() },
+        Effect::Delete { key: vec![b'z'; MAX_KEY_LEN + 1].into() },
+    ] {
         let Action::Apply(mut apply) = command.action.clone() else { panic!("{command:?}") };
         apply.effects.push(invalid);
         assert!(engine.store().execute(&Action::Apply(apply).into(), context).unwrap().is_failure());

@@ -38,6 +38,12 @@ pub(crate) struct Subject<'p> {
     pub(crate) max_value_len: u32,
 }
 
+impl Subject<'_> {
+    fn max_record_value_len(self) -> usize {
+        max_record_value_len(self.max_value_len as usize, ClusterVersion::NEWEST)
+    }
+}
+
 /// A segment file whose missing and unreadable parts read as zeros.
 pub(super) struct LossyFile {
     pub(super) path: PathBuf,
@@ -147,8 +153,7 @@ impl<'s> Scan<'s> {
     ) -> Result<Scan<'s>, Fault> {
         let (budget, newest) = (end.saturating_mul(WASTED_PASSES), HashMap::default());
         let mut scan = Scan { subject, file, end, budget, newest, gaps: Vec::new(), unproven_len: 0 };
-        let reach =
-            record_len(MAX_KEY_LEN, max_record_value_len(subject.max_value_len as usize, ClusterVersion::NEWEST));
+        let reach = record_len(MAX_KEY_LEN, subject.max_record_value_len());
         let (mut offset, mut proven_from) = (PAGE_LEN as u64, 0);
         while offset < end {
             let is_proven = offset >= proven_from;
@@ -211,7 +216,7 @@ impl<'s> Scan<'s> {
 
     /// Returns whether the segment can have this record at `offset`.
     fn is_possible(&self, offset: u64, head: &Head, key: Key<'_>) -> bool {
-        let Subject { place, id, instance, max_value_len } = self.subject;
+        let Subject { place, id, instance, .. } = self.subject;
         let is_in_gap = || {
             let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.end <= head.previous));
             gap.is_some_and(|gap| gap.contains(&head.previous))
@@ -224,7 +229,7 @@ impl<'s> Scan<'s> {
         };
         is_linked
             && offset + u64::from(head.record_len) <= self.end
-            && head.value_len as usize <= max_record_value_len(max_value_len as usize, ClusterVersion::NEWEST)
+            && head.value_len as usize <= self.subject.max_record_value_len()
             && head.revision.instance() <= instance
             && (key.space.is_database() || head.value_type == ValueType::String && head.expires_at_ms == 0)
             && KeyHash::of(key, place.seed).segment(place.segments) == id

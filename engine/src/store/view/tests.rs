@@ -143,8 +143,8 @@ fn expiry_and_flush_change_counts_but_not_pinned_cut() {
 #[test]
 fn scan_passes_bounded_number_of_records_in_few_steps() {
     let mut steps = 0;
-    let cursor = super::scan_space(0, 10, 1, |_, digest, len, _, passed| {
-        (steps, *passed) = (steps + 1, *passed + len);
+    let cursor = super::scan_space(0, 10, 1, |_, digest, len, tally| {
+        (steps, tally.passed) = (steps + 1, tally.passed + len);
         Ok(u64::from(digest) + len as u64)
     });
     assert_eq!(cursor.unwrap() as usize / PASSED_PER_KEY, 10);

@@ -10,9 +10,10 @@ use bytes::Bytes;
 
 pub(super) fn names(command: &KeyspaceCommand) -> Vec<&Bytes> {
     match command {
-        KeyspaceCommand::Delete { keys } | KeyspaceCommand::Sweep { keys } | KeyspaceCommand::Exists { keys } => {
-            keys.iter().collect()
-        }
+        KeyspaceCommand::Delete { keys }
+        | KeyspaceCommand::Sweep { keys }
+        | KeyspaceCommand::Purge { keys }
+        | KeyspaceCommand::Exists { keys } => keys.iter().collect(),
         KeyspaceCommand::DeleteIf { key, .. }
         | KeyspaceCommand::TimeToLive { key, .. }
         | KeyspaceCommand::SetExpiry { key, .. }
@@ -39,6 +40,9 @@ impl Execution<'_> {
                 let sweep =
                     |key: &&Bytes| self.get(key).is_none() && self.model.entries.remove(&self.key(key)).is_some();
                 keys.iter().filter(sweep).count() as i64
+            }
+            KeyspaceCommand::Purge { keys } => {
+                keys.iter().filter_map(|key| self.model.entries.remove(&self.key(key))).count() as i64
             }
             KeyspaceCommand::Exists { keys } => keys.iter().filter_map(|key| self.get(key)).count() as i64,
             KeyspaceCommand::Read { keys, .. } => {

@@ -35,6 +35,7 @@ impl Model {
                 _ if deleted > MAX_RANGE_LIMIT || reply == Reply::Failed(TOO_MANY_DELETED) => {
                     return Err(TOO_MANY_DELETED);
                 }
+                Reply::Failed(error @ CommandError::KeyTooLong { .. }) => return Err(error),
                 Reply::Failed(error) if transaction.all_or_nothing => return Ok(Reply::RolledBack { index, error }),
                 reply => replies.push(reply),
             }

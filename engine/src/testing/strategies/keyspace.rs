@@ -12,6 +12,7 @@ pub(super) fn write() -> impl Strategy<Value = KeyspaceCommand> {
     prop_oneof![
         1 => keys().prop_map(|keys| KeyspaceCommand::Delete { keys }),
         1 => keys().prop_map(|keys| KeyspaceCommand::Sweep { keys }),
+        1 => keys().prop_map(|keys| KeyspaceCommand::Purge { keys }),
         2 => (key(), condition(), unmet())
             .prop_map(|(key, condition, unmet)| KeyspaceCommand::DeleteIf { key, condition, unmet }),
         4 => (key(), expiry(), expiry_rule())

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, id};
 use crate::batch::LocalCommand;
-use skink_engine::command::{Command, Put, PutMode};
+use skink_engine::command::{Command, MAX_KEY_LEN, Put, PutMode};
 
 /// Returns an idle cluster and its leader.
 pub(super) fn at_rest() -> (Cluster, u8) {
@@ -127,6 +127,14 @@ fn sweeps_are_bounded_at_partitioned_leader() {
     cluster.cut_off(leader);
     (0..1000).for_each(|_| cluster.node(leader).sweep(vec!["expired".into()]));
     assert!((1..100).contains(&cluster.node(leader).outstanding()));
+}
+
+#[test]
+fn sweep_of_long_keys_fits_in_batches() {
+    let (mut cluster, leader) = at_rest();
+    cluster.node(leader).sweep(vec![vec![b'k'; MAX_KEY_LEN].into(); 100]);
+    assert!(cluster.node(leader).outstanding() > 3, "a WAL file has 1 MiB");
+    cluster.put(leader, "after");
 }
 
 #[test]

@@ -13,9 +13,7 @@ use crate::proxy::errors::{refusal_text, report_fault};
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::Shape;
 use bytes::Bytes;
-use skink_engine::command::{
-    Action, Command, CommandError, Footprint, KeyspaceCommand, MAX_KEY_LEN, Precondition, Reply, Transaction,
-};
+use skink_engine::command::{Action, Command, Footprint, KeyspaceCommand, Precondition, Reply, Transaction};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyBuf, Space};
 use skink_engine::position::Revision;
@@ -87,9 +85,8 @@ impl Watches {
         keys: &[Bytes],
     ) {
         self.last_hash = hash(Some(database), keys);
-        // The keys are kept until EXEC, so their number and length are limited.
-        if let Some(longest) = keys.iter().map(Bytes::len).max().filter(|len| *len > MAX_KEY_LEN) {
-            let error = CommandError::KeyTooLong { len: longest, max: MAX_KEY_LEN };
+        let version = context.server.replica.engine().decided_version();
+        if let Err(error) = version.check_named_key(keys.iter().map(Bytes::len).max().unwrap_or(0)) {
             return self.finish(pipeline, Err(format!("ERR {error}")));
         }
         // Copy, so that the keys do not pin the whole input buffer.

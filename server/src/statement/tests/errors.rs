@@ -192,18 +192,6 @@ fn mistakes_in_fields_and_orders_are_named() {
 #[test]
 #[ignore = "slow: takes several seconds"]
 fn oversized_input_is_rejected_with_position() {
-    let key = "k".repeat(4097);
-    for text in [
-        format!("COUNT; READ 'a', '{key}'"),
-        format!("COUNT; READ 'a', X'{}'", "00".repeat(4097)),
-        format!("READ WHERE KEY > '{key}'"),
-    ] {
-        let error = parse(text.as_bytes(), Limits::default()).unwrap_err();
-        assert_eq!(error.message, "the key has 4097 bytes; at most 4096 are allowed");
-        assert_eq!(error.offset, 17);
-    }
-    assert!(parse(format!("READ '{}'", "k".repeat(4096)).as_bytes(), Limits::default()).is_ok());
-
     let limits = Limits { max_text_len: 30, max_statements: 2, max_value_len: 3 };
     let message = |text: &str| parse(text.as_bytes(), limits).unwrap_err().message;
     assert_eq!(message("CREATE 'k' = '1234'"), "the value has 4 bytes; at most 3 are allowed");

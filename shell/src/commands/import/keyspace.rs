@@ -7,7 +7,7 @@ use super::writers::{Info, WriterDetector};
 use crate::client::{Budget, Client, Collection, ErrorCode, Reply, elements_of};
 use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
-use skink_engine::command::{MAX_KEY_LEN, max_member_len};
+use skink_engine::command::{MAX_KEY_LEN, MAX_REPLY_LEN, max_member_len};
 use skink_engine::key::ValueType;
 use std::time::SystemTime;
 
@@ -172,7 +172,7 @@ impl Keyspace<'_> {
     pub fn scan(&mut self, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, PageError> {
         let Some(cursor) = scan.cursor else { return Ok(None) };
         scan.pages_left = scan.pages_left.checked_sub(1).ok_or(Unexpected)?;
-        let budget = Budget { string: MAX_KEY_LEN + 1, total: REPLY_BYTES };
+        let budget = Budget { string: MAX_KEY_LEN + 1, total: REPLY_BYTES + MAX_REPLY_LEN };
         let reply = self.request_within(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", b"1000"], budget)?;
         let Some([next, keys]) = reply.items() else { return Err(Unexpected) };
         let next = next.number().filter(|next| *next == 0 || *next != cursor).ok_or(Unexpected)?;

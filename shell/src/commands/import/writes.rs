@@ -12,7 +12,7 @@ use super::target::{TargetError, refused};
 use crate::client::{Client, Reply};
 use crate::config::cli::Existing;
 use crate::dump::{CHUNK_WEIGHT, Part, Rebuild, Record, Request, Value, owned, weight};
-use skink_engine::command::MAX_KEY_LEN;
+use skink_engine::command::MAX_V7_KEY_LEN;
 use skink_engine::key::{Space, ValueType};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -167,14 +167,14 @@ impl Writes {
     }
 }
 
-/// The name starts with the key, so that a permission for a prefix covers it.
+/// The name starts with the key, so that a permission for a prefix covers it. Every cluster version accepts it.
 fn staging_key(key: &[u8]) -> Vec<u8> {
     let suffix = format!("{STAGING_INFIX}{:08x}", crc32fast::hash(key));
-    [&key[..key.len().min(MAX_KEY_LEN - suffix.len())], suffix.as_bytes()].concat()
+    [&key[..key.len().min(MAX_V7_KEY_LEN - suffix.len())], suffix.as_bytes()].concat()
 }
 
 /// Returns whether [`staging_key`] can have made this name. The checksum of a shortened key cannot be verified.
 pub fn is_staging_key(name: &[u8]) -> bool {
     let key = name[..name.len().saturating_sub(8)].strip_suffix(STAGING_INFIX.as_bytes());
-    key.is_some_and(|key| name.len() == MAX_KEY_LEN || staging_key(key) == name)
+    key.is_some_and(|key| name.len() == MAX_V7_KEY_LEN || staging_key(key) == name)
 }

@@ -55,8 +55,12 @@ fn either_release_opens_the_directory_until_finalization() {
         assert!(contents(&server) == expected, "round {round}");
     }
     assert_eq!(version(&server), 7);
-    let expected = contents(&server);
+    let long = "SET KEY v; WATCH KEY; EVAL redis.call('SET',KEYS[1],1) 1 KEY"
+        .replace(" KEY", &format!(" {}", "k".repeat(4097)));
+    server.wire().exchange(&long, &"-ERR the key has 4097 bytes; ".repeat(3));
     finalize(&server);
+    server.wire().exchange(&format!("{long}; PING"), "+OK; +OK; ; +PONG");
+    let expected = contents(&server);
     for end in ends {
         end(&mut server);
         assert_no_way_back(&mut server);

@@ -294,12 +294,12 @@ fn keys_may_expire_at_any_step() {
 fn what_cannot_be_copied_is_reported_by_key() {
     let _watchdog = Watchdog::minutes(5, "what_cannot_be_copied_is_reported_by_key");
     let fields = String::from_iter((0..2000).map(|it| format!("{it} v ")));
-    let [key, element] = [5000, 2 << 20].map(|len| "k".repeat(len));
+    let [key, element] = [40_000, 2 << 20].map(|len| "k".repeat(len));
     let cases = [
         ("SETRANGE string 2000000 x", "\"string\": not copied: a value"),
         (&format!("RPUSH list {} {element}", fields.repeat(10)), "\"list\": not copied: a value"),
         (&format!("SET {key} v"), "k\"...: not copied: the key is longer"),
-        (&format!("XGROUP CREATE group {} 0 MKSTREAM", key.repeat(100)), "\"group\": missing"),
+        (&format!("XGROUP CREATE group {} 0 MKSTREAM", "g".repeat(500_000)), "\"group\": missing"),
         ("HSET small a 1; HEXPIRE small 100000 FIELDS 1 a", "\"small\": not copied: the hash"),
         (&format!("HSET large {fields}; HEXPIRE large 100000 FIELDS 1 7"), "\"large\": not copied: the hash"),
         ("SET good v; SELECT 20; SET high v", "database 20, key \"high\": not copied"),

@@ -52,7 +52,7 @@ fn every_exceeded_limit_is_reported() {
     for (source, reason) in [
         ("pcall(string.rep, 'x', 2e9)", "memory limit"),
         ("redis.pcall('SET', 'k', ('x'):rep(2^21))", "--max-value-mb"),
-        ("redis.pcall('GET', ('k'):rep(5000))", "use a shorter key"),
+        ("redis.pcall('INCR', ('k'):rep(40000))", "use a shorter key"),
         ("local t = {('x'):rep(1e6)} for i = 1, 9 do t = {t, t} end return t", "reply limit"),
         (&" ".repeat(300_000), "pass its data as arguments"),
     ] {

@@ -64,7 +64,7 @@ fn size_limits_discard_writes() {
         ("pcall(string.rep, 'x', 2e9)", "memory limit"),
         ("redis.pcall('SETBIT', 'bits', 2^28, 1)", "the value would have"),
         ("redis.pcall('SETRANGE', 'long', 2^29 - 1, 'x')", "the value would have"),
-        ("redis.pcall('GET', ('k'):rep(5000))", "the key has 5000 bytes"),
+        ("redis.pcall('INCR', ('k'):rep(40000))", "the key has 40000 bytes"),
         ("redis.pcall('ZADD', 'z', 1, ('m'):rep(5e5))", "a field, member or name"),
     ] {
         assert_aborts(&server, source, reason);

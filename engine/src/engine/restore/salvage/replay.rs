@@ -104,7 +104,7 @@ fn is_overwrite(command: &Command) -> bool {
         Action::String(StringCommand::Put(put)) => {
             put.mode == PutMode::Upsert && put.condition.is_none() && put.expiry != Expiry::Keep && !put.return_previous
         }
-        Action::Keyspace(KeyspaceCommand::Delete { .. }) => true,
+        Action::Keyspace(KeyspaceCommand::Delete { .. } | KeyspaceCommand::Purge { .. }) => true,
         _ => command.is_blind() || command.flush().is_some(),
     }
 }

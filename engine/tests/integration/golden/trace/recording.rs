@@ -19,7 +19,7 @@ use skink_engine::command::family::stream::{
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
     Action, ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand,
-    HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern,
+    HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEYS_PER_COMMAND, MAX_V7_KEY_LEN, Order, Pattern,
     Precondition, Put, PutMode, Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand,
     Transaction,
 };
@@ -403,9 +403,9 @@ fn limits(recorder: &mut Recorder<'_>) {
     let on_set = |operation| SetCommand::One { key: "set".into(), operation };
     let write_at = |offset: usize| StringCommand::WritePart { key: key.clone(), offset: offset as u64, bytes: long(1) };
     for excess in [0, 1] {
-        let pattern = Some(Pattern::Glob(long(MAX_KEY_LEN + excess)));
+        let pattern = Some(Pattern::Glob(long(MAX_V7_KEY_LEN + excess)));
         for command in [
-            delete(&long(MAX_KEY_LEN + excess)),
+            delete(&long(MAX_V7_KEY_LEN + excess)),
             KeyspaceCommand::Exists { keys: vec![key.clone(); MAX_KEYS_PER_COMMAND + excess] }.into(),
             write_at(MAX_VALUE_LEN - 1 + excess).into(),
             StringCommand::ReadMany { keys: vec![key.clone(); 64 + excess] }.into(),

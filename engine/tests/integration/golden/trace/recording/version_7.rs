@@ -16,7 +16,7 @@ use skink_engine::command::family::stream::{
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
     Action, Apply, ClusterVersion, Command, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard,
-    HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply,
+    HashCommand, KeyspaceCommand, ListCommand, MAX_V7_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply,
     RowCommand, RowOperation, SetCommand, Since, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
 };
 use skink_engine::engine::Draft;
@@ -146,8 +146,8 @@ pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
     recorder.run(transaction(vec![Apply { guard: recorder.guard(), ..late }.into()]));
     for excess in [0, 1] {
         for effect in [
-            put(MAX_KEY_LEN + excess, 1),
-            Effect::Delete { key: long(MAX_KEY_LEN + excess).into() },
+            put(MAX_V7_KEY_LEN + excess, 1),
+            Effect::Delete { key: long(MAX_V7_KEY_LEN + excess).into() },
             put(1, max_record_value_len(MAX_VALUE_LEN, ClusterVersion::V7) + excess),
         ] {
             assert_eq!(recorder.apply(vec![effect]).is_failure(), excess == 1);

@@ -11,7 +11,8 @@ use crate::env::memory::MemoryBudget;
 use crate::position::{Instance, Revision};
 use std::collections::BTreeMap;
 
-/// The bytes of held messages beyond which they become a gap. Only out-of-order execution holds them for long.
+/// The bytes of held messages beyond which they become a gap. Only out-of-order execution holds them for long. Those
+/// of one command do not count, so that no single request causes a gap.
 const MAX_HELD_BYTES: usize = 128 << 20;
 
 /// The next part of the sequence of published messages.
@@ -28,6 +29,8 @@ pub struct Published {
 pub(super) struct Outbox {
     held: BTreeMap<Revision, Vec<Message>>,
     bytes: usize,
+    /// At least the bytes of the held command that has the most.
+    largest: usize,
     released: Instance,
     /// The last instance with a message that there was no room for, or that is unknown.
     dropped: Instance,
@@ -36,11 +39,13 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Holds the messages of an executed command. A replica whose state is replaced may execute a command again.
     pub(super) fn record(&mut self, messages: Vec<Message>, revision: Revision) {
-        if self.bytes > MemoryBudget::of_process().scale(MAX_HELD_BYTES) {
+        if self.bytes > MemoryBudget::of_process().scale(MAX_HELD_BYTES) + self.largest {
             self.record_gap(revision.instance());
         } else if revision.instance() > self.released {
             self.held.entry(revision).or_insert_with(|| {
-                self.bytes += messages.iter().map(Message::size).sum::<usize>();
+                let bytes = messages.iter().map(Message::size).sum();
+                self.bytes += bytes;
+                self.largest = self.largest.max(bytes);
                 messages
             });
         }
@@ -63,6 +68,7 @@ impl Outbox {
                 published.messages.extend(messages.into_iter().map(|message| (revision.instance(), message)));
             }
         }
+        self.largest = self.largest.min(self.bytes);
         published
     }
 }
@@ -111,7 +117,10 @@ mod tests {
         let outbox = &mut Outbox::default();
         record(outbox, &[(2, 0, "a"), (6, 0, "b")]);
         assert_eq!([release(outbox, 1, 5), release(outbox, 6, 5)], ["5", "b"]);
-        record(outbox, &[(8, 0, &"x".repeat(MAX_HELD_BYTES)), (9, 0, "c")]);
+        let long = "x".repeat(MAX_HELD_BYTES);
+        record(outbox, &[(8, 0, &long), (8, 1, &long)]);
+        assert_eq!(release(outbox, 6, 5), "", "one command causes no gap");
+        record(outbox, &[(9, 0, "c")]);
         assert_eq!((release(outbox, 6, 5), outbox.bytes), ("9".into(), 0));
         record(outbox, &[(7, 0, "d"), (10, 0, "e")]);
         assert_eq!(release(outbox, 10, 5), "e");

@@ -21,7 +21,7 @@ use crate::redis::{Shape, SubscriptionKind};
 use horizon::HorizonTracker;
 use parking_lot::Mutex;
 use registry::{Limits, Loss, Registry};
-use skink_engine::command::{Command, MAX_WORK, Message};
+use skink_engine::command::{Command, MAX_CHANNEL_LEN, MAX_WORK, Message};
 use skink_engine::engine::Published;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::position::Instance;
@@ -35,10 +35,12 @@ use survey::Surveys;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot};
 
-const LIMITS: Limits = Limits { subscriptions: 1 << 18, name_len: 1024, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
+const LIMITS: Limits =
+    Limits { subscriptions: 1 << 18, name_len: MAX_CHANNEL_LEN, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
 /// The bytes in the inbox beyond which this replica's publishers wait. With keyspace notifications, all writes do.
 const BUSY_INBOX_BYTES: usize = 1 << 20;
-/// The bytes in the inbox beyond which messages become a gap.
+/// The bytes in the inbox beyond which messages become a gap. Those of one instance do not count, so that no single
+/// request disconnects every subscriber.
 const MAX_INBOX_BYTES: usize = 128 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
@@ -70,24 +72,35 @@ impl Event {
 struct Inbox {
     events: VecDeque<Event>,
     bytes: usize,
+    /// The latest instance, and the bytes of its messages.
+    latest: (Instance, usize),
+    /// At least the bytes that the instance with the most has left.
+    largest: usize,
 }
 
 impl Inbox {
     fn push(&mut self, event: Event) {
-        if let Event::Message(instance, _) = event
-            && self.bytes > MemoryBudget::of_process().scale(MAX_INBOX_BYTES)
-        {
-            // Every subscriber must go, so routing the backlog would only delay that.
-            self.events.retain(|event| matches!(event, Event::Marker(_)));
-            self.bytes = 0;
-            return self.events.push_front(Event::Gap(instance));
+        if let Event::Message(instance, _) = event {
+            if self.bytes > MemoryBudget::of_process().scale(MAX_INBOX_BYTES) + self.largest {
+                // Every subscriber must go, so routing the backlog would only delay that.
+                self.events.retain(|event| matches!(event, Event::Marker(_)));
+                self.bytes = 0;
+                self.largest = 0;
+                return self.events.push_front(Event::Gap(instance));
+            }
+            let earlier = if self.latest.0 == instance { self.latest.1 } else { 0 };
+            self.latest = (instance, earlier + event.size());
+            self.largest = self.largest.max(self.latest.1);
         }
         self.bytes += event.size();
         self.events.push_back(event);
     }
 
     fn pop(&mut self) -> Option<Event> {
-        self.events.pop_front().inspect(|event| self.bytes -= event.size())
+        let event = self.events.pop_front()?;
+        self.bytes -= event.size();
+        self.largest = self.largest.min(self.bytes);
+        Some(event)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::SMALL;
 use skink_tests::cluster::{others, wait_until};
+use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog, Wire};
 use std::time::Duration;
 
@@ -196,4 +197,26 @@ fn script_does_not_wait_for_a_silent_follower() {
     bystanders.iter_mut().for_each(|wire| wire.exchange("", "*2 c :"));
     cluster.server(others(leader)[0]).resume();
     wait_for_reply(&cluster, leader, "EVAL return(redis.call('PUBSUB','NUMSUB','c')) 0", "*2 c :3");
+}
+
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn longest_messages_reach_another_replica_with_the_least_memory() {
+    let _watchdog = Watchdog::minutes(10, "longest_messages_reach_another_replica_with_the_least_memory");
+    let mut cluster = Cluster::start(PATIENT);
+    cluster.limit_memory([1024; 3]);
+    cluster.assert_states_equal();
+    let [mut subscriber, mut publisher] = [subscriber(&cluster, 1), cluster.wire(2)];
+    subscriber.exchange("SSUBSCRIBE c", "*3");
+    let message = vec![b'm'; 16 << 20];
+    let [plain, sharded] = ["PUBLISH", "SPUBLISH"].map(|name| request(&[name.as_bytes(), b"c", &message]));
+    let script = request(&[b"EVAL", b"for _ = 1, 5 do redis.call('PUBLISH', 'c', ARGV[1]) end", b"0", &message]);
+    let transaction = [&request(&[b"MULTI"])[..], &plain, &sharded, &plain, &request(&[b"EXEC"])].concat();
+    let pipeline = [&plain[..], &sharded].concat().repeat(2);
+    for (requests, replies, count) in [(pipeline, ":; :; :; :", 4), (transaction, "+; +; +; +; *3", 3), (script, "", 5)]
+    {
+        publisher.send(&requests);
+        publisher.exchange("", replies);
+        (0..count).for_each(|_| assert!(subscriber.reply().strip_suffix(b"\r\n").unwrap().ends_with(&message)));
+    }
 }

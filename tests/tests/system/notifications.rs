@@ -41,11 +41,22 @@ fn permissions_are_those_of_the_command_and_the_channel() {
 }
 
 #[test]
+fn longest_key_has_a_channel_and_a_pattern() {
+    let _watchdog = Watchdog::minutes(5, "longest_key_has_a_channel_and_a_pattern");
+    let server = Server::start(&[]);
+    let (mut subscriber, key) = (server.wire(), "k".repeat(32 << 10));
+    let [channel, pattern] = ["0", "*"].map(|database| format!("__keyspace@{database}__:{key}"));
+    subscriber.exchange(&format!("{SET} KA; SUBSCRIBE {channel}; PSUBSCRIBE {pattern}"), "+OK; *3; *3");
+    server.wire().exchange(&format!("SET {key} v; PUBLISH {channel} text; PUBSUB CHANNELS {pattern}"), "+OK; :2; *1");
+    subscriber.exchange("", &format!("*3 message {channel} set; *4 pmessage {pattern} {channel} set; *3; *4"));
+}
+
+#[test]
 fn writes_wait_for_the_routing_of_earlier_events() {
     let _watchdog = Watchdog::minutes(5, "writes_wait_for_the_routing_of_earlier_events");
     let server = Server::start(&["--io-threads", "1"]);
     let [mut subscriber, mut writer] = [server.wire(), server.wire()];
-    // The longest keys are slow to match with these patterns.
+    // Long keys are slow to match with these patterns.
     subscriber.exchange(&format!("{SET} KEA; PSUBSCRIBE *1 *2 *3 *4 *5 *6 *7 *8"), &format!("+OK{}", "; *3".repeat(8)));
     let [other, key] = ["0", "1"].map(|digit| digit.repeat(4096));
     let others = format!(" {other} v").repeat(400);

@@ -14,8 +14,8 @@ fn subscribed_connection_is_restricted_in_resp2_only() {
     wire.exchange("HELLO 3; SET k v; PSUBSCRIBE c*; PING; GET k", "%7; +OK; >3 psubscribe c* :1; +PONG; v");
     server.wire().exchange("SELECT 3; PUBLISH cd x", "+OK; :1");
     wire.exchange("", ">4 pmessage c* cd x");
-    wire.exchange(&format!("PSUBSCRIBE {}", "*".repeat(257)), "-ERR the pattern must have at most 256 bytes");
-    wire.exchange(&format!("PUBLISH {} x", "c".repeat(1025)), "-ERR the channel must have at most 1024 bytes");
+    wire.exchange(&format!("PSUBSCRIBE {}", "*".repeat(33_793)), "-ERR the pattern must have at most 33792 bytes");
+    wire.exchange(&format!("PUBLISH {} x", "c".repeat(33_793)), "-ERR the channel must have at most 33792 bytes");
     wire.exchange("QUIT", "+OK");
     assert_eq!(wire.rest(), b"");
 }

@@ -17,6 +17,11 @@ use thiserror::Error;
 const SUBSCRIPTION_BYTES: usize = 512;
 /// The bytes charged for a distinct pattern, which its matcher can reach. This also bounds the work for one message.
 const PATTERN_BYTES: usize = 16 << 10;
+/// A pattern counts once for every so many of its bytes.
+const PATTERN_LEN: usize = 256;
+/// The most bytes that one message counts toward its subscriber's limit. A few long ones in a row arrive faster than
+/// anyone can read them.
+const MAX_MESSAGE_WEIGHT: usize = 1 << 20;
 /// The bytes charged for an entry in a queue. The message itself is shared, and charged once.
 const ENTRY_BYTES: usize = 64;
 
@@ -27,7 +32,7 @@ pub(crate) struct Limits {
     pub(crate) subscriptions: usize,
     /// The bytes of a channel or pattern.
     pub(crate) name_len: usize,
-    /// The bytes of queued messages beyond which a subscriber gets no further one.
+    /// The weight of queued messages, in bytes, beyond which a subscriber gets no further one.
     pub(crate) queue_bytes: usize,
     /// The bytes of all subscriptions, and separately those of all queued messages.
     pub(crate) total_bytes: usize,
@@ -66,8 +71,9 @@ struct Subscriber {
     since: Instance,
     subscriptions: usize,
     queue: VecDeque<MatchedMessage<Arc<Publish>>>,
-    /// The size of the messages in `queue`.
+    /// The size of the messages in `queue`, and the same with each capped at [`MAX_MESSAGE_WEIGHT`].
     bytes: usize,
+    weight: usize,
     loss: Option<Loss>,
     waker: Option<Waker>,
 }
@@ -76,6 +82,7 @@ struct Subscriber {
 impl Subscriber {
     fn push(&mut self, matched: MatchedMessage<Arc<Publish>>, total: &mut usize) {
         self.bytes += matched.message.size();
+        self.weight += matched.message.size().min(MAX_MESSAGE_WEIGHT);
         *total += ENTRY_BYTES;
         self.queue.push_back(matched);
         self.waker.take().into_iter().for_each(Waker::wake);
@@ -87,6 +94,7 @@ impl Subscriber {
         total: &mut usize,
     ) -> MatchedMessage {
         self.bytes -= message.size();
+        self.weight -= message.size().min(MAX_MESSAGE_WEIGHT);
         *total -= ENTRY_BYTES + if Arc::strong_count(&message) == 1 { message.size() } else { 0 };
         MatchedMessage { pattern, message: Arc::unwrap_or_clone(message) }
     }
@@ -114,6 +122,8 @@ pub(crate) struct Registry {
     /// By connection ID.
     subscribers: BTreeMap<u64, Subscriber>,
     subscription_bytes: usize,
+    /// The sum of [`pattern_units`] over all topics.
+    pattern_units: usize,
     message_bytes: usize,
 }
 
@@ -129,15 +139,27 @@ fn matching<'a>(topics: &'a Topics, message: &'a Publish) -> impl Iterator<Item 
     channel.into_iter().chain(patterns.map(|(name, topic)| (Some(name), topic)))
 }
 
+/// Returns as how many short patterns a topic counts.
+fn pattern_units(kind: Kind, name: &[u8]) -> usize {
+    if kind == Kind::Pattern { name.len().div_ceil(PATTERN_LEN).max(1) } else { 0 }
+}
+
 /// Returns the bytes charged for a subscription, which may be the only one to its name.
 fn charge(kind: Kind, name: &[u8], is_only: bool) -> usize {
-    SUBSCRIPTION_BYTES + 2 * name.len() + if kind == Kind::Pattern && is_only { PATTERN_BYTES } else { 0 }
+    SUBSCRIPTION_BYTES + 2 * name.len() + if is_only { pattern_units(kind, name) * PATTERN_BYTES } else { 0 }
 }
 
 impl Registry {
     pub(crate) fn shared(limits: Limits) -> Arc<Mutex<Registry>> {
         let (topics, subscribers) = Default::default();
-        Arc::new(Mutex::new(Registry { limits, topics, subscribers, subscription_bytes: 0, message_bytes: 0 }))
+        Arc::new(Mutex::new(Registry {
+            limits,
+            topics,
+            subscribers,
+            subscription_bytes: 0,
+            pattern_units: 0,
+            message_bytes: 0,
+        }))
     }
 
     /// Adds all of the subscriptions or none. The error is the reply.
@@ -164,6 +186,9 @@ impl Registry {
                 matcher: (kind == Kind::Pattern).then(|| Box::new(Pattern::Glob(name.clone()).matcher())),
                 subscribers: BTreeMap::new(),
             });
+            if topic.subscribers.is_empty() {
+                self.pattern_units += pattern_units(kind, name);
+            }
             topic.subscribers.insert(id, since);
         }
         Ok(())
@@ -180,6 +205,7 @@ impl Registry {
                 subscriber.subscriptions -= 1;
                 self.subscription_bytes -= charge(kind, &name, topic.subscribers.is_empty());
                 if topic.subscribers.is_empty() {
+                    self.pattern_units -= pattern_units(kind, &name);
                     topics.remove(&name);
                 }
             }
@@ -206,7 +232,7 @@ impl Registry {
         for (pattern, topic) in matching(topics, &message) {
             for (id, _) in topic.subscribers.iter().filter(|(_, since)| **since < instance) {
                 match subscribers.get_mut(id).filter(|it| it.loss.is_none()) {
-                    Some(it) if it.bytes > limits.queue_bytes => it.lose(Loss::Slow, total),
+                    Some(it) if it.weight > limits.queue_bytes => it.lose(Loss::Slow, total),
                     Some(it) => {
                         it.push(MatchedMessage { pattern: pattern.cloned(), message: Arc::clone(&message) }, total)
                     }
@@ -251,7 +277,7 @@ impl Registry {
 
     /// Estimates the most steps that matching a message with all patterns takes.
     pub(super) fn matching_work(&self, message: &Publish) -> u64 {
-        (self.names(Kind::Pattern).len() * 8 * (message.channel.len() + 1)) as u64
+        (self.pattern_units * 8 * (message.channel.len() + 1)) as u64
     }
 
     /// Returns the names that have subscribers.
@@ -265,6 +291,6 @@ impl Registry {
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.subscription_bytes + self.message_bytes + self.subscribers.len() == 0
+        self.subscription_bytes + self.pattern_units + self.message_bytes + self.subscribers.len() == 0
     }
 }

@@ -8,7 +8,7 @@ use crate::resp::Frame;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::Pattern;
+use skink_engine::command::{MAX_WORK, Pattern};
 use skink_replication::cluster::status::{ClusterStatus, Condition};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::{Replica, RequestClock};
@@ -28,8 +28,8 @@ const MAX_SURVEYS: usize = 16;
 /// The number and the bytes of unhandled notes at which further ones are dropped.
 const MAX_RECEIVED: usize = 1024;
 const MAX_RECEIVED_BYTES: usize = 128 << 20;
-/// The channels that are matched with a glob before other tasks have a turn.
-const SLICE_NAMES: usize = 256;
+/// The bytes of the channels that are matched with a glob before other tasks have a turn.
+const SLICE_BYTES: usize = 16 << 10;
 
 const TOO_LARGE: &str = "ERR the names of the channels exceed 8 MiB; name fewer channels, or use a narrower pattern";
 
@@ -183,9 +183,19 @@ impl Broker {
             Question::PatternCount => (SubscriptionKind::Pattern, None),
         };
         let (all, mut names) = (self.registry.lock().names(kind).cloned().collect::<Vec<_>>(), Vec::new());
-        for slice in all.chunks(SLICE_NAMES) {
-            names.extend(slice.iter().filter(|name| matcher.as_ref().is_none_or(|glob| glob.matches(name))).cloned());
-            tokio::task::yield_now().await;
+        let (mut slice_bytes, mut total_work) = (0, 0);
+        for name in all {
+            let (is_match, work) = matcher.as_ref().map_or((true, 0), |glob| glob.examine(&name));
+            total_work += work;
+            if total_work > MAX_WORK {
+                return None;
+            }
+            slice_bytes += name.len();
+            names.extend(is_match.then_some(name));
+            if slice_bytes >= SLICE_BYTES {
+                slice_bytes = 0;
+                tokio::task::yield_now().await;
+            }
         }
         fit_in_note(&names).then(|| names.into_iter().map(|name| (name, 0)).collect())
     }

@@ -94,6 +94,28 @@ fn only_the_slowest_subscriber_is_lost_at_either_limit() {
 }
 
 #[test]
+fn long_messages_count_in_full_only_toward_the_total() {
+    let port = Port(Registry::shared(Limits { total_bytes: 85 << 20, ..LIMITS }));
+    let subscriber = port.subscriber(1, Channel, "a");
+    (0..5).for_each(|_| port.publish(2, "a", 16 << 20));
+    (0..1000).for_each(|_| port.publish(2, "a", 10));
+    assert_eq!(take(&subscriber).map(|lens| lens.len()), Ok(1005));
+    (0..7).for_each(|_| port.publish(3, "a", 16 << 20));
+    assert_eq!(take(&subscriber), Err(Loss::Slow));
+}
+
+#[test]
+fn long_pattern_counts_as_many() {
+    let port = Port(Registry::shared(Limits { total_bytes: 100_000, ..LIMITS }));
+    let mut subscriber = port.subscriber(1, Pattern, "*");
+    let work = || port.0.lock().matching_work(&message("a", 0));
+    let for_one = work();
+    assert!(matches!(subscriber.add(Pattern, &[vec![b'?'; 2048].into()], at(1)), Frame::Error(_)));
+    assert!(matches!(subscriber.add(Pattern, &[vec![b'?'; 1024].into()], at(1)), Frame::Pushes(_)));
+    assert_eq!(work(), 5 * for_one);
+}
+
+#[test]
 fn subscriptions_beyond_a_limit_change_nothing() {
     let port = Port(Registry::shared(Limits { subscriptions: 3, name_len: 2, total_bytes: 40_000, ..LIMITS }));
     let mut all = [1, 2, 3, 4].map(|id| port.subscriber(id, Pattern, "*"));
@@ -107,9 +129,12 @@ fn subscriptions_beyond_a_limit_change_nothing() {
 #[test]
 fn full_inbox_becomes_a_gap() {
     let mut inbox = Inbox::default();
-    (1..=3)
-        .for_each(|number| inbox.push(Event::Message(at(number), Message::Publish(message("a", MAX_INBOX_BYTES / 2)))));
-    assert!(matches!((inbox.pop(), inbox.pop(), inbox.bytes), (Some(Event::Gap(last)), None, 0) if last == at(3)));
+    let long = message("a", MAX_INBOX_BYTES / 2);
+    let push = |inbox: &mut Inbox, number| inbox.push(Event::Message(at(number), Message::Publish(long.clone())));
+    [1, 1, 1, 1, 1, 2].into_iter().for_each(|number| push(&mut inbox, number));
+    assert_eq!(std::iter::from_fn(|| inbox.pop()).count(), 6, "one instance causes no gap");
+    (3..=6).for_each(|number| push(&mut inbox, number));
+    assert!(matches!((inbox.pop(), inbox.pop(), inbox.bytes), (Some(Event::Gap(last)), None, 0) if last == at(6)));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::redis::{LocalRequest, RequestError};
 use SubscriptionKind::{Channel, Pattern, Shard};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::Publish;
+use skink_engine::command::{MAX_CHANNEL_LEN, Publish};
 
 /// What a subscription names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,8 +30,11 @@ impl SubscriptionKind {
 
     /// Checks the length of a name. Matching a channel with a pattern can take the product of their lengths.
     fn check(self, name: &[u8]) -> Result<(), RequestError> {
-        let (what, max) = if self == Pattern { ("pattern", 256) } else { ("channel", 1024) };
-        if name.len() > max { Err(invalid(format!("the {what} must have at most {max} bytes"))) } else { Ok(()) }
+        if name.len() > MAX_CHANNEL_LEN {
+            let what = if self == Pattern { "pattern" } else { "channel" };
+            return Err(invalid(format!("the {what} must have at most {MAX_CHANNEL_LEN} bytes")));
+        }
+        Ok(())
     }
 }
 

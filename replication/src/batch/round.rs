@@ -10,7 +10,8 @@ use crate::types::header::Content;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{Action, Command, Guard, ScriptId};
+use skink_engine::command::family::database::FLUSH_ADVICE;
+use skink_engine::command::{Action, Command, Flush, Guard, ScriptId};
 use skink_engine::engine::{Draft, Engine};
 use skink_engine::env::Clock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -282,7 +283,7 @@ impl Round {
         let (batch_len, encoded) = if let Action::Apply(_) = transaction.action {
             let earlier = self.results.lock().transactions.clone();
             let encoded = encode_large(&Vec::from_iter(earlier.iter().chain([&transaction])), self.max_len);
-            (0, Some(encoded.ok_or_else(|| Denial::Refused(changes_too_long(self.max_len)))?))
+            (0, Some(encoded.ok_or_else(|| Denial::Refused(changes_too_long(self.max_len, transaction.flush())))?))
         } else {
             (transaction.size(), None)
         };
@@ -298,10 +299,11 @@ impl Drop for Round {
     }
 }
 
-fn changes_too_long(max_len: usize) -> Refusal {
+fn changes_too_long(max_len: usize, flush: Option<Flush>) -> Refusal {
+    let advice = if matches!(flush, Some(Flush::Database(_))) { format!("; {FLUSH_ADVICE}") } else { String::new() };
     Refusal::Rejected(format!(
         "the changes of one call exceeded the log limit of {} MiB after compression, so they had no effect; change \
-         fewer keys or jobs at a time",
+         fewer keys or jobs at a time{advice}",
         max_len.div_ceil(1 << 20)
     ))
 }

@@ -1,6 +1,7 @@
 //! Requests that read or write keys: commands, blocking commands, scripts, statements and transactions.
 
 pub(super) mod blocking;
+mod flush;
 pub(super) mod router;
 pub(super) mod scripts;
 pub(super) mod statements;

@@ -25,8 +25,8 @@ use consumer::Consumer;
 use operation::{Effect, Operation, OperationResult};
 use output::Output;
 use skink_engine::command::{
-    Access, Action, Command, CommandError, DeliveryCommand, Estimate, Footprint, MAX_KEY_LEN, MAX_REPLY_LEN, Reply,
-    Size, Stored, StringCommand,
+    Access, Action, Command, CommandError, DeliveryCommand, Estimate, Footprint, MAX_REPLY_LEN, Reply, Size, Stored,
+    StringCommand,
 };
 use skink_engine::key::{Key, ValueType};
 use skink_engine::position::Instance;
@@ -116,6 +116,8 @@ pub(crate) struct Pipeline {
     operation: Option<Operation>,
     /// The effect of the latest operation.
     effect: Effect,
+    /// What replaces the newest request if that fails. No later request starts before that is known.
+    fallback: Option<Operation>,
     /// The next request, if it must wait until `queue` is empty.
     deferred: Option<Request>,
     output: Output,
@@ -139,6 +141,7 @@ impl Pipeline {
             work: 0,
             operation: None,
             effect: Effect::None,
+            fallback: None,
             deferred: None,
             has_answered_with_array: false,
             exceeded_limits: Vec::new(),
@@ -171,6 +174,9 @@ impl Pipeline {
     }
 
     fn account(&mut self, reply_start: usize) {
+        if self.fallback.is_some() && self.output.len() > reply_start {
+            self.settle_fallback(reply_start);
+        }
         if self.output.is_blocking() && self.output.len() > reply_start {
             self.output.end_blocking();
             self.calls.place(0);
@@ -187,6 +193,17 @@ impl Pipeline {
             // The output does not fill up, so only this makes the connection yield between large replies.
             self.work += reply.len() as u64;
             self.output.discard(reply_start);
+        }
+    }
+
+    /// Withdraws the reply at `reply_start` and starts the fallback, if that reply is an error that calls for it.
+    #[cold]
+    fn settle_fallback(&mut self, reply_start: usize) {
+        let (reply, _) = self.output.take_written(reply_start);
+        let has_failed = reply.starts_with(b"-ERR ") || reply.starts_with(b"-DISKFULL ");
+        if let Some(fallback) = self.fallback.take().filter(|_| has_failed) {
+            self.output.truncate(reply_start);
+            self.start_with_effect(fallback, Effect::Uncertain);
         }
     }
 
@@ -288,6 +305,7 @@ impl Pipeline {
     pub(super) fn can_accept(&self) -> bool {
         let can_queue = self.is_drained()
             || self.deferred.is_none()
+                && self.fallback.is_none()
                 && self.queue.len() < MAX_QUEUE_LEN
                 && self.queued_bytes + self.calls.bytes() < MAX_CONNECTION_BYTES
                 && self.context.proxy.bytes() < MAX_THREAD_BYTES;
@@ -338,6 +356,12 @@ impl Pipeline {
         self.effect = effect;
     }
 
+    /// Lets an operation answer the newest request if that fails at a limit or on a full disk, and so has no effect.
+    /// The queue must be empty.
+    pub(super) fn set_fallback(&mut self, operation: Option<Operation>) {
+        self.fallback = operation;
+    }
+
     /// Starts the operation that a write must wait for, or defers the write if earlier requests are unanswered.
     pub(super) fn hold_back(
         &mut self,
@@ -354,6 +378,7 @@ impl Pipeline {
 
     /// Answers the latest operation, which a shutdown has interrupted.
     pub(super) fn report_shutdown(&mut self) {
+        self.fallback = None;
         self.output.writer().error(self.effect.shutdown_error());
     }
 
@@ -497,9 +522,7 @@ impl Pipeline {
         self.work += command.work(&|key| engine.store().size_of(key));
         let result = read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| {
             // GET copies a plain string from the segment straight into the output.
-            if let (Action::String(StringCommand::Read { key }), Shape::Plain) = (&command.action, shape)
-                && key.len() <= MAX_KEY_LEN
-            {
+            if let (Action::String(StringCommand::Read { key }), Shape::Plain) = (&command.action, shape) {
                 let copy = |stored: Option<Stored<'_>>| match stored {
                     Some(stored) if time.doubts(&stored) => ControlFlow::Break(None),
                     Some(stored) if stored.value_type != ValueType::String => ControlFlow::Continue(()),

@@ -15,9 +15,10 @@ use crate::redis::{
 };
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
+use skink_engine::command::family::database::FLUSH_ADVICE;
 use skink_engine::command::family::keyspace::Property;
 use skink_engine::command::family::sort::Lookup;
-use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand, Reply};
+use skink_engine::command::{Access, Action, Command, CommandError, Flush, KeyspaceCommand, Reply};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
 use skink_replication::paxos::ReplicaId;
@@ -91,7 +92,15 @@ impl Execution<'_> {
         if command.message().is_some() {
             server.broker.count_receivers(command, &mut shape).map_err(|error| Abort::Rejected(error.to_string()))?;
         }
-        match self.on_draft(|draft| draft.evaluate(command))? {
+        let reply = self.on_draft(|draft| draft.evaluate(command)).map_err(|abort| match abort {
+            Abort::Rejected(text)
+                if matches!(command.flush(), Some(Flush::Database(_))) && !text.ends_with(FLUSH_ADVICE) =>
+            {
+                Abort::Rejected(format!("{text}; {FLUSH_ADVICE}"))
+            }
+            abort => abort,
+        })?;
+        match reply {
             reply @ Reply::Failed(CommandError::ValueTooLong { len, .. }) if len > REDIS_MAX_VALUE_LEN => {
                 Ok(shape.present(reply))
             }

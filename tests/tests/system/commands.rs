@@ -12,6 +12,8 @@ mod bits;
 #[cfg(feature = "second-tier")]
 mod databases;
 #[cfg(feature = "second-tier")]
+mod flush;
+#[cfg(feature = "second-tier")]
 mod keys;
 #[cfg(feature = "second-tier")]
 mod order;

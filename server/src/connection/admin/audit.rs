@@ -15,6 +15,7 @@ use crate::resp::Frame;
 use crate::statement::{ShowTopic, Statement};
 use skink_engine::command::{Action, Command, CommandError, DatabaseCommand, Reply};
 use skink_engine::key::Space;
+use skink_engine::position::Revision;
 use skink_replication::batch::WriteError;
 use skink_replication::paxos::MembershipChange;
 use std::sync::Arc;
@@ -65,8 +66,7 @@ pub(crate) fn mass_deletion(
     });
     // The most destructive one sorts first.
     let (kind, name, index, database) = deletions.min()?;
-    let place = if database == Space::DEFAULT { String::new() } else { format!(" on database {database}") };
-    let place = place + if command.is_transaction() { " in a transaction" } else { "" };
+    let place = place_of(database) + if command.is_transaction() { " in a transaction" } else { "" };
     let (history, actor) = (Arc::clone(history), actor());
     Some(Box::new(move |outcome| {
         let replies = match outcome {
@@ -90,6 +90,16 @@ pub(crate) fn mass_deletion(
         };
         history.record(event.by(actor));
     }))
+}
+
+/// Records the start of a `FLUSHDB` in steps, which deletes nothing before `revision`.
+pub(crate) fn flush_in_steps(history: &History, actor: Actor, database: Space, revision: Revision) {
+    let event = Event::new(Kind::Flush, format_args!("FLUSHDB{} in steps", place_of(database)));
+    history.record(event.at_revision(revision.get()).by(actor));
+}
+
+fn place_of(database: Space) -> String {
+    if database == Space::DEFAULT { String::new() } else { format!(" on database {database}") }
 }
 
 /// Answers with the column names and the latest `limit` events, newest first.

@@ -6,15 +6,18 @@
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
 //! | Range read or count | An operation, once earlier requests are answered |
 //! | Anything that may exceed their limits, the disk or the memory | A script call |
+//! | A `FLUSHDB` that exceeds even those | An operation that deletes in steps |
 //!
 //! The path depends on the replica's state. A command that would overtake earlier requests on its path is deferred, and
 //! routed again once they are answered.
 
+use super::flush;
 use super::scripts::{self, ScriptCalls};
 use super::watch::{self, Watches};
 use crate::activity::clients::Client;
 use crate::connection::ThreadContext;
 use crate::connection::admin::audit;
+use crate::connection::pipeline::operation::Effect;
 use crate::connection::pipeline::{Admitted, Freshness, Pipeline, operation};
 use crate::connection::session::auth::Auth;
 use crate::proxy::errors::{check_clock, refusal_text};
@@ -67,7 +70,27 @@ impl Router<'_> {
         if self.redirects(access == Access::Read && self.may_read_stale()) {
             return;
         }
-        if access == Access::Read { self.read(command, shape) } else { self.write(command, shape, None) }
+        match command.action {
+            _ if access == Access::Read => self.read(command, shape),
+            Action::Database(DatabaseCommand::Flush) => self.flush(command, shape),
+            _ => self.write(command, shape, None),
+        }
+    }
+
+    /// Routes `FLUSHDB`. It is one write if that is possible, which often only the attempt can tell.
+    #[cold]
+    fn flush(&mut self, command: Command, shape: Shape) {
+        if !self.pipeline.is_drained() {
+            return self.defer(command, shape);
+        }
+        let stopwatch = self.pipeline.calls_mut().stopwatch();
+        let steps = flush::in_steps(self.context, command.database, self.auth.actor(), stopwatch);
+        if flush::needs_steps(self.context.server.replica.engine().store(), command.database) {
+            self.pipeline.set_fallback(None);
+            return self.pipeline.start_with_effect(steps, Effect::Uncertain);
+        }
+        self.pipeline.set_fallback(Some(steps));
+        self.write(command, shape, None);
     }
 
     /// Queues a script call. No command on keys may be unanswered.

@@ -183,12 +183,17 @@ pub(crate) fn await_admission(
                 return OperationResult::Retry(command, shape);
             }
         }
-        OperationResult::Refused(Refusal::Unavailable(
-            "earlier writes still hold the disk space or memory that this one needs; the request was not executed, try \
-             again later"
-                .into(),
-        ))
+        OperationResult::Refused(admission_timeout())
     })
+}
+
+/// Returns the refusal of a write that has waited too long for admission.
+pub(crate) fn admission_timeout() -> Refusal {
+    Refusal::Unavailable(
+        "earlier writes still hold the disk space or memory that this one needs; the request was not executed, try \
+         again later"
+            .into(),
+    )
 }
 
 /// Holds back a take during a shutdown, until its client can go to another replica.

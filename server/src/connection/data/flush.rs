@@ -1,0 +1,179 @@
+//! `FLUSHDB` in steps, for a database that one command cannot empty.
+//!
+//! ```text
+//! pin a cut --> scan a page of its keys --> delete them by name, one command at a time --> OK
+//!                   ^-----------------------------------------'
+//! ```
+//!
+//! The keys come from one cut, so other clients cannot prolong the flush by adding keys. A cut also keeps compaction
+//! from freeing space, so on a nearly full disk each page has its own. Cursors are valid in any cut, and go through one
+//! segment after the other, which leaves whole segments to compact early.
+
+use crate::config::timeouts::{ADMISSION_CHECK_INTERVAL, RECLAIM_TIMEOUT};
+use crate::connection::ThreadContext;
+use crate::connection::admin::audit;
+use crate::connection::drain::Stage;
+use crate::connection::pipeline::operation::{self, Operation, OperationResult};
+use crate::history::Actor;
+use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
+use crate::proxy::{Completion, Mailbox};
+use crate::resp::Frame;
+use bytes::Bytes;
+use skink_engine::command::{ClusterVersion, Command, Demand, KeyspaceCommand, MAX_EFFECTS, Reply, View};
+use skink_engine::engine::{PinnedCut, Store};
+use skink_engine::env::memory::MemoryBudget;
+use skink_engine::key::{Space, record_len};
+use skink_replication::batch::admission::{Basis, Denial, KeyGrowth, Reservation};
+use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::types::metrics::Stopwatch;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// About the most keys in a page.
+const PAGE_KEYS: usize = 8192;
+/// A step ends with the key that brings its tombstones to this many bytes. It then takes a few milliseconds.
+const STEP_BYTES: u64 = 256 << 10;
+
+/// Returns whether a database has too many keys for one command. The only database with keys can have any number.
+pub(crate) fn needs_steps(store: &Store, database: Space) -> bool {
+    // With all of its memory, a draft has room for twice as many deletions as a command may have.
+    let max = MemoryBudget::of_process().scale(2 * MAX_EFFECTS).min(MAX_EFFECTS);
+    store.key_count_in(database) > max as u64
+        && Space::databases().any(|other| other != database && store.key_count_in(other) > 0)
+}
+
+/// Returns the operation that deletes all keys that a database has when it is first polled.
+pub(crate) fn in_steps(context: &Rc<ThreadContext>, database: Space, actor: Actor, stopwatch: Stopwatch) -> Operation {
+    let context = Rc::clone(context);
+    let mut flush = Flush { context, database, stopwatch, cut: None, spares_compaction: true, has_deleted: false };
+    Box::pin(async move {
+        OperationResult::Frame(match flush.run(actor).await {
+            Ok(()) => Frame::OK,
+            Err(error) if flush.has_deleted => Frame::error(format!(
+                "UNCERTAIN FLUSHDB may have deleted only some of the keys, so repeat it; it was stopped by: {error}"
+            )),
+            Err(error) => Frame::error(error),
+        })
+    })
+}
+
+/// A flush in progress. The errors of its methods are replies.
+struct Flush {
+    context: Rc<ThreadContext>,
+    database: Space,
+    stopwatch: Stopwatch,
+    cut: Option<PinnedCut>,
+    /// Whether steps leave the space that compaction needs. That ends if compaction frees nothing.
+    spares_compaction: bool,
+    /// Whether a step may have been executed.
+    has_deleted: bool,
+}
+
+impl Flush {
+    async fn run(&mut self, actor: Actor) -> Result<(), String> {
+        let cut = self.pin().await?;
+        let revision = cut.instance().next().revision(0);
+        audit::flush_in_steps(&self.context.server.history, actor, self.database, revision);
+        self.cut = Some(cut);
+        let mut cursor = 0;
+        loop {
+            let (keys, next) = self.page(cursor).await?;
+            let mut keys = keys.into_iter().peekable();
+            while keys.peek().is_some() {
+                let step = self.step(&mut keys);
+                self.execute(step).await?;
+            }
+            if next == 0 {
+                return Ok(());
+            }
+            cursor = next;
+        }
+    }
+
+    async fn pin(&self) -> Result<PinnedCut, String> {
+        let pinned = operation::pin(Arc::clone(&self.context.server.replica), false).await;
+        pinned.unwrap_or(Err(Refusal::ShuttingDown)).map_err(|refusal| refusal_text(&refusal))
+    }
+
+    /// Returns the keys at a cursor, including expired ones, and the next cursor.
+    async fn page(&mut self, cursor: u64) -> Result<(Vec<Bytes>, u64), String> {
+        let cut = match self.cut.take() {
+            Some(cut) => cut,
+            None => self.pin().await?,
+        };
+        let database = self.database;
+        let scan = move || {
+            let mut keys = Vec::new();
+            let next = cut.scan(database, cursor, PAGE_KEYS, &mut |key, _| keys.push(Bytes::copy_from_slice(key)));
+            (cut, keys, next)
+        };
+        let (cut, keys, next) =
+            operation::run_blocking(scan).await.map_err(|error| format!("ERR the read failed: {error}"))?;
+        self.cut = Some(cut);
+        Ok((keys, next.map_err(|fault| report_fault(&self.context.server.replica, &fault))?))
+    }
+
+    /// Returns the command that deletes the next few keys.
+    fn step(&self, rest: &mut impl Iterator<Item = Bytes>) -> Command {
+        let replica = &self.context.server.replica;
+        // A key takes no more space in the WAL than its tombstone, and the smallest batch holds two of the longest.
+        let max_bytes = STEP_BYTES.min(replica.max_batch_len() as u64 / 4);
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        while bytes < max_bytes
+            && let Some(key) = rest.next()
+        {
+            bytes += record_len(key.len(), 0);
+            keys.push(key);
+        }
+        let command = match replica.engine().decided_version() {
+            ClusterVersion::V7 => KeyspaceCommand::Delete { keys },
+            ClusterVersion::V8 => KeyspaceCommand::Purge { keys },
+        };
+        Command::new(self.database, command)
+    }
+
+    async fn execute(&mut self, step: Command) -> Result<(), String> {
+        let size = step.size();
+        let reservation = self.admit(&step, size).await.map_err(|refusal| refusal_text(&refusal))?;
+        let (proxy, mailbox) = (&self.context.proxy, Rc::<Mailbox>::default());
+        proxy.submit(step, true, size, size, &mailbox);
+        proxy.reserve_last(reservation);
+        proxy.time_last(self.stopwatch.clone());
+        std::future::poll_fn(|cx| mailbox.poll(cx)).await;
+        let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+        self.has_deleted |= !matches!(result, Err(WriteError::Refused(_)));
+        match result {
+            Ok(Reply::Failed(error)) => Err(format!("{} {error}", error.code())),
+            Ok(_) => Ok(()),
+            Err(error) => Err(write_error_text(&error)),
+        }
+    }
+
+    /// Waits for the disk space of a step. On a full disk, that comes from compacting what earlier steps have deleted.
+    async fn admit(&mut self, step: &Command, size: usize) -> Result<Reservation, Refusal> {
+        let (replica, clock) = (&self.context.server.replica, &self.context.request_clock);
+        let (demand, _) = replica.admission().estimate(step, size);
+        let mut deadline = clock.now() + RECLAIM_TIMEOUT;
+        loop {
+            if self.context.drain.stage() != Stage::Serving {
+                return Err(Refusal::ShuttingDown);
+            }
+            let mut margin = 0;
+            if replica.admission().is_nearly_full() {
+                self.cut = None;
+                margin = if self.spares_compaction { replica.engine().disk_space().headroom_to_compact() } else { 0 };
+            }
+            let demand = Demand { disk: demand.disk + margin, ..demand };
+            match replica.reserve(demand, Basis::Measured, KeyGrowth::new()) {
+                Ok(reservation) => return Ok(reservation),
+                Err(_) if clock.now() < deadline => tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await,
+                Err(_) if margin > 0 => {
+                    self.spares_compaction = false;
+                    deadline += RECLAIM_TIMEOUT;
+                }
+                Err(Denial::Refused(refusal)) => return Err(refusal),
+                Err(Denial::Wait | Denial::Evaluate) => return Err(operation::admission_timeout()),
+            }
+        }
+    }
+}

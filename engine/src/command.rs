@@ -48,7 +48,7 @@ pub(crate) use evaluation::apply::Prepared;
 pub use evaluation::apply::{Apply, Drafted};
 pub use evaluation::budget::Limit;
 pub use evaluation::local_read::ReadTime;
-pub(crate) use evaluation::local_read::read_local;
+pub(crate) use evaluation::local_read::{read_large, read_local};
 pub use evaluation::pending::PendingWrite;
 pub(crate) use evaluation::run::{Added, Run, RunOutput};
 pub(crate) use evaluation::stepwise::Stepwise;

@@ -219,10 +219,14 @@ pub struct Estimate {
     pub returned_values: usize,
     /// Their bytes.
     pub reply_bytes: usize,
+    /// The same if it returns the longest elements that are known.
+    pub max_reply_bytes: usize,
     /// The value bytes that it writes without carrying them.
     pub rewritten_bytes: usize,
     /// The bytes by which it grows values without carrying them.
     pub growth_bytes: usize,
+    /// The bytes of the collections that it moves to other keys without visiting them.
+    pub moved_bytes: usize,
     /// The bytes of the elements that it passes.
     pub visited_bytes: usize,
     /// Its units of [work](MAX_WORK), which also exceed the bytes of any reply that is computed.
@@ -459,6 +463,11 @@ impl Command {
 }
 
 impl Estimate {
+    /// Returns whether the reply may come near [`MAX_REPLY_LEN`]. Writes that are in flight can add to it.
+    pub fn may_have_long_reply(self) -> bool {
+        self.max_reply_bytes > MAX_REPLY_LEN / 2
+    }
+
     fn add(&mut self, part: &Command, size_of: &dyn Fn(Key<'_>) -> Size) {
         let mut description = part.action.describe();
         let (cost, mut has_destination) = (description.cost, false);
@@ -473,11 +482,18 @@ impl Estimate {
         let add = |total: &mut usize, more: usize, max| *total = total.saturating_add(more).min(max);
         let mut chunks = None;
         description.named_keys(part.database, |key, _| {
-            let Size { value_len, is_chunked, elements, data_len, .. } = size_of(key);
+            let Size { value_len, is_chunked, elements, data_len, longest_leaf, .. } = size_of(key);
             chunks = cost.chunks.filter(|_| is_chunked);
             let visited = cost.elements.min(elements);
             let visited_bytes = (data_len / elements.max(1) * visited) as usize;
             lens.push(if visited == 0 { value_len } else { visited_bytes });
+            if cost.returns_values {
+                let longest = visited.saturating_mul(longest_leaf).min(data_len) as usize;
+                add(&mut self.max_reply_bytes, longest.max(visited_bytes).max(value_len), MAX_REPLY_LEN);
+            }
+            if has_destination && cost.elements == 0 && cost.rewrites.is_some() {
+                add(&mut self.moved_bytes, data_len as usize, MAX_REPLY_LEN);
+            }
             add(&mut self.visited_bytes, visited_bytes, MAX_WRITTEN_LEN);
             self.work = self.work.saturating_add(visited.saturating_mul(WORK_PER_ENTRY));
             if cost.is_scattered {

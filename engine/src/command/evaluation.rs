@@ -121,8 +121,19 @@ pub(crate) fn evaluate_locally(
     context: Context,
     trees: Option<&mut OpenTrees>,
 ) -> Result<(Outcome, u64), Fault> {
-    let mut budget = Budget::local(context.max_value_len);
-    let outcome = evaluate_within(command, view, context, &mut budget, trees)?;
+    evaluate_claiming(command, view, context, &mut Budget::local(context.max_value_len), trees)
+}
+
+/// Like [`evaluate_locally`], within a budget that claims memory.
+#[inline(always)]
+fn evaluate_claiming(
+    command: &Command,
+    view: &dyn View,
+    context: Context,
+    budget: &mut Budget,
+    trees: Option<&mut OpenTrees>,
+) -> Result<(Outcome, u64), Fault> {
+    let outcome = evaluate_within(command, view, context, budget, trees)?;
     if let Some(error) = budget.out_of_memory {
         return Ok((Outcome::without_effect(Reply::Failed(CommandError::OutOfMemory(error))), 0));
     }
@@ -318,6 +329,11 @@ impl<'a> Evaluation<'a> {
     /// Raises the limit on work for the removal of a long range of elements.
     pub(super) fn allow_long_removal(&mut self) {
         self.budget.allow(Allowance::LongRemoval);
+    }
+
+    /// Returns whether only this replica's memory bounds the reply.
+    pub(super) fn is_large_read(&self) -> bool {
+        self.budget.is_large_read()
     }
 
     /// Returns the units of work that this command has done.

@@ -153,6 +153,12 @@ impl Reply {
         }
     }
 
+    /// Returns whether the command has failed because its reply would exceed [`Limit::ReplyBytes`].
+    #[inline]
+    pub fn is_too_long(&self) -> bool {
+        matches!(self, Reply::Failed(CommandError::OverLimit { limit: Limit::ReplyBytes, .. }))
+    }
+
     /// Returns whether the reply is an error.
     pub fn is_failure(&self) -> bool {
         matches!(self, Reply::Failed(_) | Reply::RolledBack { .. })

@@ -29,7 +29,7 @@ pub(crate) const MAX_PAGE_BYTES: usize = 32 << 20;
 /// commands by at most about half a second.
 pub const MAX_WORK: u64 = 1 << 29;
 /// The most bytes of data in a reply, or 4 KiB more than the maximum value length if that is larger. A reply is built
-/// in memory.
+/// in memory. Only a [large read](crate::engine::PinnedCut::read_large) may exceed this.
 pub const MAX_REPLY_LEN: usize = 64 << 20;
 /// The most key and value bytes in the effects, not counting one value of the maximum length. Every replica holds them
 /// in memory, including during replay.

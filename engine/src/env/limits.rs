@@ -25,7 +25,7 @@ pub struct Limits {
     pub mappings: u64,
     /// `RLIMIT_FSIZE`, in bytes.
     pub file_len: u64,
-    /// The memory of the machine or the cgroup, in bytes.
+    /// The memory of the machine or the cgroup, in bytes, or less if a resource limit bounds the heap.
     pub memory: u64,
 }
 
@@ -38,11 +38,15 @@ impl Limits {
     pub(super) fn of_process() -> Limits {
         static LIMITS: LazyLock<Limits> = LazyLock::new(|| {
             let mappings = std::fs::read_to_string("/proc/sys/vm/max_map_count").ok();
+            let [address_space, data] =
+                [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current.unwrap_or(u64::MAX));
+            // These limits also count the unused capacity of buffers, which can be half of them.
+            let heap = data.min(address_space / 2) / 2;
             Limits {
-                address_space: getrlimit(Resource::As).current.unwrap_or(u64::MAX).min(ADDRESS_SPACE),
+                address_space: address_space.min(ADDRESS_SPACE),
                 mappings: mappings.and_then(|text| text.trim().parse().ok()).unwrap_or(u64::MAX),
                 file_len: getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX),
-                memory: super::memory::limit(|path| std::fs::read_to_string(path).ok()),
+                memory: super::memory::limit(|path| std::fs::read_to_string(path).ok()).min(heap),
             }
         });
         *LIMITS

@@ -1,9 +1,9 @@
 //! The memory budget, which follows from what the process may use: the machine's memory, or less under a cgroup limit.
 //!
 //! ```text
-//! heap:  0 ------------------ 60 % ------------ 70 % ------------ 80 % ------------ 100 %
-//!                             large requests    medium ones       long replies of   the rest is for
-//!                             are refused       are refused       writes are lost   the log
+//! heap:  0 ---- 50 % ---------- 60 % ------------ 70 % ------------ 80 % ------------ 100 %
+//!               backlogs stop   large requests    medium ones       long replies of   the rest is for
+//!               growing         are refused       are refused       writes are lost   the log
 //! ```
 //!
 //! A replica cannot refuse what is in the log, so [`MemoryBudget`] limits each write before it is ordered. Everything
@@ -80,9 +80,15 @@ impl MemoryBudget {
         self.max_estimated_write() / 2
     }
 
+    /// Returns the most bytes in the reply to a read outside the log. Encoding it takes as much again.
+    pub fn max_read_reply(self) -> u64 {
+        self.0 / 4
+    }
+
     /// Returns the size of the heap, in bytes, that a claim must not exceed.
     fn max_heap(self, purpose: Purpose, len: usize) -> u64 {
         let tenths = match purpose {
+            Purpose::Backlog => return (self.0 / 2).saturating_sub(len as u64),
             Purpose::Request if len > LARGE_BUFFER => 6,
             Purpose::Request => 7,
             Purpose::WriteReply => 8,
@@ -94,6 +100,9 @@ impl MemoryBudget {
 /// What memory is claimed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
+    /// All that a client's pipeline holds while it waits. It must leave as much free as it takes, so that the largest
+    /// backlog stops growing first and smaller ones still fit.
+    Backlog,
     /// A request that has had no effect, or the reply to a read.
     Request,
     /// The reply to an executed write, whose loss leaves the client uncertain.
@@ -222,6 +231,14 @@ mod tests {
         let total = MemoryBudget::of_process().bytes() as usize;
         assert!(claim(Purpose::Request, total / 10 * 6 - SMALL_BUFFER).is_err(), "the heap is not empty");
         assert!((0..100).all(|_| claim(Purpose::Request, total / 20).is_ok()));
+    }
+
+    #[test]
+    fn largest_backlog_stops_first_and_leaves_room_for_large_requests() {
+        let budget = MemoryBudget::new(1000 << 20);
+        let limits = [1, 100, 250, 600].map(|mib| budget.max_heap(Purpose::Backlog, mib << 20) >> 20);
+        assert_eq!(limits, [499, 400, 250, 0]);
+        assert_eq!(budget.max_heap(Purpose::Request, 16 << 20) >> 20, 600);
     }
 
     fn limit(files: &[(&str, &str)]) -> u64 {

@@ -1,8 +1,8 @@
-//! The trees in which this process has written a long node. A short command may rewrite or copy such a node, and a head
-//! tells only the average length of the elements. This is a hint for admission, and is not replicated.
+//! The trees in which this process has written or read a long node. A short command may rewrite, copy or return such a
+//! node, and a head tells only the average length of the elements. This is a hint for estimates, and is not replicated.
 
 use crate::command::{CHUNK_LEN, Effect, NodeId, TreeId};
-use crate::key::Space;
+use crate::key::{Key, Space};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -27,25 +27,31 @@ impl LongNodes {
     #[inline]
     pub(super) fn record(&self, effect: &Effect) {
         match effect {
-            Effect::Put { key, value, .. } if value.len() >= LONG_NODE => {
-                if let Some(node) = NodeId::of(key.as_key()) {
-                    let mut trees = self.0.lock();
-                    if trees.len() >= MAX_TREES {
-                        trees.pop_first();
-                    }
-                    let longest = trees.entry(node.tree()).or_default();
-                    // A node starts with its height.
-                    let longest = if value[0] == 0 { &mut longest.leaf } else { &mut longest.branch };
-                    *longest = (value.len() as u32).max(*longest);
-                }
-            }
+            Effect::Put { key, value, .. } => self.note(key.as_key(), value),
             Effect::Delete { key } if key.space == Space::ANCHORS => {
                 if let Some(anchor) = NodeId::of(key.as_key()) {
                     self.0.lock().remove(&anchor.tree());
                 }
             }
             Effect::Flush => self.0.lock().clear(),
-            Effect::Put { .. } | Effect::Delete { .. } => {}
+            Effect::Delete { .. } => {}
+        }
+    }
+
+    /// Takes note of a record, if it is a long node.
+    #[inline]
+    pub(super) fn note(&self, key: Key<'_>, value: &[u8]) {
+        if value.len() >= LONG_NODE
+            && let Some(node) = NodeId::of(key)
+        {
+            let mut trees = self.0.lock();
+            if trees.len() >= MAX_TREES {
+                trees.pop_first();
+            }
+            let longest = trees.entry(node.tree()).or_default();
+            // A node starts with its height.
+            let longest = if value[0] == 0 { &mut longest.leaf } else { &mut longest.branch };
+            *longest = (value.len() as u32).max(*longest);
         }
     }
 

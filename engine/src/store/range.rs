@@ -3,7 +3,7 @@
 use super::Store;
 use super::view;
 use crate::command::{Command, Order, Range, Reply, Settings};
-use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_local};
+use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_large, read_local};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
@@ -197,6 +197,20 @@ impl PinnedCut {
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
         read_local(command, self, time, self.store.data.format.shape.max_value_len as usize, None)
+            .map_err(|fault| self.classify(fault))
+    }
+
+    /// Like [`PinnedCut::read_local`], but the reply may have as many bytes as the
+    /// [memory budget](crate::env::memory::MemoryBudget::max_read_reply) allows, and any number of keys. It can take
+    /// seconds.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    ///
+    /// # Panics
+    /// Panics if the command writes.
+    pub fn read_large(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_large(command, self, time, self.store.data.format.shape.max_value_len as usize)
             .map_err(|fault| self.classify(fault))
     }
 

@@ -139,7 +139,12 @@ impl View for Snapshot<'_> {
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
-        self.store.read(key, 0, |stored| stored.into_iter().for_each(visit))
+        self.store.read(key, 0, |stored| {
+            if let Some(stored) = stored {
+                self.store.long_nodes.note(key, stored.value);
+                visit(stored);
+            }
+        })
     }
 
     fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {

@@ -10,7 +10,7 @@ use crate::command::{
     CommandError, MAX_EFFECTS, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_V7_KEY_LEN, MAX_WORK,
     MAX_WRITTEN_LEN,
 };
-use crate::env::memory::{self, CLAIM_STEP, OutOfMemory, Purpose};
+use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 
 /// A resource of which a command or transaction may use only so much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +81,9 @@ pub(super) enum Allowance {
     LongRemoval,
     /// More work, longer replies and any number of keys, for one command of a call. Only the leader evaluates it.
     Call,
+    /// A reply as long as this replica's memory allows, and any number of keys, for a read that delays no other
+    /// command. Its reply's bytes do not count as work.
+    LargeRead,
 }
 
 /// What a command or transaction has used of each [`Limit`].
@@ -114,6 +117,15 @@ impl Budget {
         Budget { claimed: Some(0), ..Budget::new(max_value_len) }
     }
 
+    /// Returns a [local](Budget::local) budget with [`Allowance::LargeRead`].
+    pub(in crate::command) fn large_read(max_value_len: usize) -> Budget {
+        Budget { allowance: Allowance::LargeRead, ..Budget::local(max_value_len) }
+    }
+
+    pub(super) fn is_large_read(&self) -> bool {
+        self.allowance == Allowance::LargeRead
+    }
+
     /// Returns a fresh budget for the next command of the call whose totals this holds.
     pub(super) fn next_in_call(&self) -> Budget {
         Budget { allowance: Allowance::Call, spent: Default::default(), claimed: Some(0), ..*self }
@@ -131,7 +143,7 @@ impl Budget {
 
     /// Returns the most keys that the command may name.
     pub(super) fn max_keys(&self) -> usize {
-        if self.allowance == Allowance::Call { usize::MAX } else { MAX_KEYS_PER_COMMAND }
+        if self.allowance >= Allowance::Call { usize::MAX } else { MAX_KEYS_PER_COMMAND }
     }
 
     /// Adds to what is spent, and fails if the total is over the limit.
@@ -168,9 +180,18 @@ impl Budget {
             (Limit::Work, Allowance::LongRemoval | Allowance::Call) => BACKLOG_FACTOR * MAX_WORK,
             (Limit::ChunkWork, Allowance::Call) => BACKLOG_FACTOR * standard,
             (Limit::ReplyBytes, Allowance::Call) => standard.max(BACKLOG_FACTOR * MAX_REPLY_LEN as u64),
+            (Limit::ReplyBytes, Allowance::LargeRead) => standard.max(MemoryBudget::of_process().max_read_reply()),
             _ => standard,
         };
-        if self.spent(limit) > max { Err(CommandError::OverLimit { limit, max }) } else { Ok(()) }
+        let exempt = match (limit, self.allowance) {
+            (Limit::Work | Limit::ChunkWork, Allowance::LargeRead) => self.spent(Limit::ReplyBytes),
+            _ => 0,
+        };
+        if self.spent(limit).saturating_sub(exempt) > max {
+            Err(CommandError::OverLimit { limit, max })
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the units of both kinds of work.

@@ -4,9 +4,9 @@
 //! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
-use crate::command::{
-    Command, Context, OpenTrees, Order, Range, Reply, Settings, Stored, View, Walk, evaluate_locally,
-};
+use super::budget::Budget;
+use super::evaluate_claiming;
+use crate::command::{Command, Context, OpenTrees, Order, Range, Reply, Settings, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -45,13 +45,30 @@ pub(crate) fn read_local(
     max_value_len: usize,
     trees: Option<&mut OpenTrees>,
 ) -> Result<Option<Reply>, Fault> {
+    read_within(command, view, time, max_value_len, &mut Budget::local(max_value_len), trees)
+}
+
+/// Like [`read_local`], but the memory budget bounds the reply.
+pub(crate) fn read_large(
+    command: &Command,
+    view: &dyn View,
+    time: ReadTime,
+    max_value_len: usize,
+) -> Result<Option<Reply>, Fault> {
+    read_within(command, view, time, max_value_len, &mut Budget::large_read(max_value_len), None)
+}
+
+fn read_within(
+    command: &Command,
+    view: &dyn View,
+    time: ReadTime,
+    max_value_len: usize,
+    budget: &mut Budget,
+    trees: Option<&mut OpenTrees>,
+) -> Result<Option<Reply>, Fault> {
     let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
-    let (outcome, _) = evaluate_locally(
-        command,
-        &watched,
-        Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len },
-        trees,
-    )?;
+    let context = Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len };
+    let (outcome, _) = evaluate_claiming(command, &watched, context, budget, trees)?;
     assert!(outcome.effects.is_empty(), "a local read must not write");
     Ok((!watched.has_doubt.get()).then_some(outcome.reply))
 }

@@ -10,8 +10,8 @@ use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::sizes::MAX_PAGE_BYTES;
 use crate::command::{
-    CommandError, Description, Entry, EventClass, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Matcher, Order, Pattern,
-    Range, RangeQuery, Reply, Stored, Usage, Walk,
+    CommandError, Description, Entry, EventClass, Form, Item, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Matcher,
+    Order, Pattern, Range, RangeQuery, Reply, Sequence, Stored, Usage, Walk,
 };
 use crate::key::{Key, KeyHash, Space, ValueType};
 use bytes::Bytes;
@@ -38,8 +38,8 @@ pub const FLUSH_ADVICE: &str = "outside of transactions and scripts, FLUSHDB has
 pub enum DatabaseCommand {
     /// Reads a range in the query's order: [`Reply::Entries`].
     ReadRange(RangeQuery),
-    /// Replies with an array of the keys in a range (`KEYS`). Fails beyond [`MAX_EXAMINED_KEYS`] or the limit on a
-    /// reply.
+    /// Replies with an array of the keys in a range (`KEYS`). Fails beyond the limit on a reply, and beyond
+    /// [`MAX_EXAMINED_KEYS`] unless it is a [large read](crate::engine::PinnedCut::read_large).
     ListRange(RangeQuery),
     /// Counts the keys in a range that match the query's pattern. The query's limit is ignored.
     CountRange(RangeQuery),
@@ -100,6 +100,7 @@ impl DatabaseCommand {
             Self::ReadRange(query) => {
                 read_range(cx, query).map(|(entries, is_truncated)| Reply::Entries { entries, is_truncated })
             }
+            Self::ListRange(query) if cx.is_large_read() => pack_range(cx, query),
             Self::ListRange(query) => list_range(cx, query),
             Self::CountRange(query) => {
                 let mut count = 0;
@@ -195,6 +196,21 @@ fn list_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
         Ok(Walk::On)
     })?;
     Ok(Reply::Array(keys))
+}
+
+/// Like [`list_range`], for any number of keys.
+fn pack_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
+    let mut keys = Sequence::new(Form::Array);
+    walk(cx, query, |cx, key, matched| {
+        if keys.elements() == query.limit as usize {
+            return Ok(Walk::Stop);
+        }
+        if matched.is_some() {
+            keys.push(cx, Item::Bytes(key))?;
+        }
+        Ok(Walk::On)
+    })?;
+    Ok(keys.into())
 }
 
 fn rank_by_size(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {

@@ -8,10 +8,11 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
-    ClusterVersion, Command, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand, MAX_EFFECTS,
-    MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, Reply, Settings, Stored,
-    Transaction, View, Walk, evaluate,
+    ClusterVersion, Command, CommandError, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand,
+    MAX_EFFECTS, MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, ReadTime, Reply,
+    Settings, Stored, Transaction, View, Walk, evaluate, read_large,
 };
+use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -178,11 +179,26 @@ fn passing_deleted_keys_again_counts_as_work() {
 
 #[test]
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
-fn listing_is_bounded_by_count() {
+fn listing_is_bounded_by_count_except_in_a_large_read() {
     let list = DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)).into();
     let reply = |count| evaluate(&list, &Keys(count), Session::new().context).unwrap().reply;
     assert!(matches!(reply(MAX_EXAMINED_KEYS), Reply::Array(keys) if keys.len() == MAX_EXAMINED_KEYS));
     assert!(reply(MAX_EXAMINED_KEYS + 1).is_failure());
+    let large = read_large(&list, &Keys(MAX_EXAMINED_KEYS + 1), ReadTime::at(0), 1 << 20).unwrap();
+    assert!(matches!(large, Some(Reply::Sequence(keys)) if keys.elements() == MAX_EXAMINED_KEYS + 1));
+}
+
+#[test]
+fn large_read_is_bounded_by_memory_and_by_the_work_beyond_its_reply() {
+    let max = MemoryBudget::of_process().max_read_reply();
+    let mut budget = Budget::large_read(1 << 20);
+    assert_eq!(budget.spend(Limit::ReplyBytes, max), Ok(()));
+    assert_eq!(budget.spend(Limit::Work, max + MAX_WORK), Ok(()));
+    assert_eq!(
+        budget.clone().spend(Limit::Work, 1),
+        Err(CommandError::OverLimit { limit: Limit::Work, max: MAX_WORK })
+    );
+    assert_eq!(budget.spend(Limit::ReplyBytes, 1), Err(CommandError::OverLimit { limit: Limit::ReplyBytes, max }));
 }
 
 #[test]

@@ -17,7 +17,7 @@
 //! | [`pipeline`] | Buffers, unanswered requests and the order of replies |
 //!
 //! Only the first three see the whole [`Connection`]. To bound memory, the server stops reading from a client that
-//! sends faster than it reads.
+//! sends faster than it reads, unless that would be a [deadlock](pipeline::deadlock).
 
 mod admin;
 mod data;
@@ -54,6 +54,7 @@ use data::watch::Watches;
 use deliveries::Deliveries;
 use drain::{Drain, Stage};
 use pipeline::Pipeline;
+use pipeline::deadlock::{DeadlockWatch, Verdict};
 use pipeline::input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
 use pipeline::operation::OperationResult;
 use pipeline::output::OutputBudget;
@@ -79,7 +80,7 @@ pub(crate) struct ThreadContext {
     proxy: Rc<Proxy>,
     deliveries: Deliveries,
     input_budget: Rc<InputBudget>,
-    output_budget: Rc<OutputBudget>,
+    output_budget: OutputBudget,
 }
 
 impl ThreadContext {
@@ -88,8 +89,10 @@ impl ThreadContext {
         request_clock: RequestClock,
         proxy: Rc<Proxy>,
         counters: Arc<ThreadCounters>,
+        io_threads: usize,
     ) -> ThreadContext {
-        let (drain, input_budget, output_budget) = Default::default();
+        let (drain, input_budget) = Default::default();
+        let output_budget = OutputBudget::new(io_threads);
         ThreadContext {
             server,
             counters,
@@ -132,6 +135,7 @@ pub(crate) struct Connection {
     state: State,
     input: Input,
     pipeline: Pipeline,
+    deadlock: DeadlockWatch,
     auth: Auth,
     session: Session,
     transaction: Transaction,
@@ -156,6 +160,7 @@ impl Connection {
             state: State::Open,
             input: Input::new(Rc::clone(&context.input_budget), auth.request_limits()),
             pipeline: Pipeline::new(Rc::clone(&context), Arc::clone(&client)),
+            deadlock: DeadlockWatch::default(),
             auth,
             session: Session::new(client.id()),
             transaction: Transaction::default(),
@@ -308,6 +313,9 @@ impl Connection {
                 Ok(Some(arguments)) => self.dispatch(arguments),
                 Ok(None) => return false,
                 Err(error) => {
+                    if error.is_limit() && self.auth.is_authenticated() {
+                        self.pipeline.output().log_refusal(error);
+                    }
                     self.pipeline.error(error);
                     self.state = State::Lingering;
                     return false;
@@ -375,8 +383,8 @@ impl Connection {
                 self.watch_for_departure(cx)?;
             }
             // All other events have a waker registered. Do not read from the socket: this is the backpressure.
-            self.pipeline.output_mut().wake_when_freed(cx);
-            return Poll::Pending;
+            self.pipeline.output_mut().note_if_full();
+            return if self.waits_for_reader() { self.poll_deadlock(cx) } else { Poll::Pending };
         }
         // Process buffered requests before reading again, or an end of stream would discard them.
         if was_blocked {
@@ -391,6 +399,41 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
         read
+    }
+
+    /// Returns whether no more input would be read until the client reads its replies.
+    fn waits_for_reader(&self) -> bool {
+        let output = self.pipeline.output();
+        if self.state == State::Open {
+            return !output.has_capacity();
+        }
+        // A shutdown discards the input instead.
+        self.context.drain.stage() == Stage::Serving && (output.len() > 0 || self.socket.needs_flush())
+    }
+
+    /// Lets a client that does not read finish sending. Fails if it cannot.
+    #[cold]
+    fn poll_deadlock(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A client that does not log in times out.
+        if !self.auth.is_authenticated() {
+            return Poll::Pending;
+        }
+        let (backlog, output) = (self.input.backlog_mut(), self.pipeline.output_mut());
+        let verdict = self.deadlock.poll(cx, &mut self.socket, backlog, output)?;
+        self.publish_usage();
+        if ready!(verdict) == Verdict::Continue {
+            return Poll::Ready(Ok(()));
+        }
+        if self.context.server.warning_limiter.may_log() {
+            tracing::warn!(
+                client = %self.client.address(),
+                request_bytes = self.input.buffered(),
+                reply_bytes = self.pipeline.output().len(),
+                "client disconnected: its pipeline exceeds the memory budget, and it reads no replies; send shorter \
+                 pipelines, read while sending, or give the server more memory"
+            );
+        }
+        Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()))
     }
 
     /// Answers the script calls whose outcomes have arrived. Returns whether there were any.
@@ -435,9 +478,8 @@ impl Connection {
         // A client that closes its sending side at once still gets what is there.
         let is_new = self.blocking.as_ref().is_some_and(|blocking| blocking.waiter().is_new());
         if self.is_waiting() && !is_new {
-            let retained = self.retained_bytes();
-            let Connection { socket, input, pipeline, context, .. } = self;
-            if blocking::read_ahead(cx, socket, input, retained, pipeline, &context.counters)?.is_ready() {
+            let backlog = self.input.backlog_mut();
+            if blocking::read_ahead(cx, &mut self.socket, backlog, &mut self.pipeline)?.is_ready() {
                 self.close();
             }
         }
@@ -504,7 +546,7 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
         if !self.input.reserve(self.retained_bytes()) {
-            self.pipeline.error(OUT_OF_REQUEST_MEMORY);
+            self.pipeline.refuse(OUT_OF_REQUEST_MEMORY);
             self.state = State::Lingering;
             return Poll::Ready(Ok(()));
         }

@@ -77,6 +77,8 @@ pub struct ServerContext {
     pub peer_tls: Option<Arc<PeerTlsFiles>>,
     /// Rate limiter for log lines about failed client connections.
     pub warning_limiter: LogLimiter,
+    /// Rate limiter for log lines about requests that fail on a size limit or for lack of memory.
+    pub(crate) refusal_limiter: LogLimiter,
     /// The number of calls of this replica's clients that exceeded a limit or were killed.
     pub(crate) aborted_calls: AtomicU64,
     /// The bytes of the Lua heap after the last round at this replica.
@@ -87,7 +89,7 @@ pub struct ServerContext {
     pub saving: Arc<AtomicBool>,
     /// Permits for heavy writes.
     pub(crate) throttle: Throttle,
-    /// Permits for range reads.
+    /// Permits for range reads and large reads.
     pub range_reads: Arc<Semaphore>,
     /// Permits for exports in progress.
     pub exports: Arc<Semaphore>,

@@ -46,8 +46,8 @@ use std::time::Instant;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 
-/// Maximum number of concurrent range reads. Each uses a thread, builds a reply of up to tens of megabytes, and may
-/// keep one file of every segment mapped.
+/// Maximum number of concurrent range reads and large reads. Each uses a thread, builds a long reply, and may keep one
+/// file of every segment mapped.
 const MAX_RANGE_READS: usize = 4;
 /// Maximum number of exports, and of cursors. Each may keep one replaced file of every segment on disk.
 const MAX_EXPORTS: usize = 4;
@@ -278,6 +278,7 @@ pub fn start_reporting(
         feed: Arc::default(),
         scripts: Arc::default(),
         warning_limiter: LogLimiter::default(),
+        refusal_limiter: LogLimiter::default(),
         aborted_calls: 0.into(),
         lua_memory: 0.into(),
         abort_limiter: LogLimiter::default(),

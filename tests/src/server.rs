@@ -41,6 +41,18 @@ impl Server {
         server
     }
 
+    /// Like [`Server::start`], with `mib` MiB of memory.
+    ///
+    /// # Panics
+    /// Panics without root and a memory cgroup, or if the server does not start.
+    pub fn start_with_memory(mib: u64, options: &[&str]) -> Server {
+        let mut server = Server::start(options);
+        server.kill9();
+        server.set_cgroup(Cgroup::with_memory(mib << 20).expect("this test needs root and a memory cgroup"));
+        server.restart();
+        server
+    }
+
     /// Starts a server on `data`, with its log file next to that directory.
     ///
     /// # Panics

@@ -45,16 +45,16 @@ pub(crate) const INPUT_BUDGET: usize = 256 << 20;
 pub(crate) const MAX_CONNECTION_BYTES: usize = 4 << 20;
 /// The same limit for all connections of an IO thread. Beyond it, each connection may have one request in flight.
 pub(crate) const MAX_THREAD_BYTES: usize = 128 << 20;
-/// Buffered bytes at which replies are dropped: large ones, and all but short ones of a connection over its limit.
+/// Buffered bytes at which all but the short replies of a connection over its limit are dropped.
 pub(crate) const MAX_HELD_BYTES: usize = 4 * MAX_THREAD_BYTES;
-/// Bytes of unread replies at which the server stops reading from a client, unless the shared budget has capacity.
+/// Bytes of unread replies at which a client's requests stop executing, unless the shared budget has capacity or the
+/// requests that wait take even more.
 pub(crate) const MAX_OUTPUT: usize = 1 << 20;
-/// Budget in bytes for outputs above `MAX_OUTPUT`, shared by an IO thread's connections. Many clients send a whole
-/// pipeline before reading any reply, and would deadlock if the server stopped reading.
+/// The largest budget in bytes for outputs above `MAX_OUTPUT`, shared by an IO thread's connections. Within it, a
+/// pipeline takes effect although its client does not read.
 pub(crate) const OUTPUT_BUDGET: usize = 128 << 20;
-/// Hard limit on the same bytes, including a newly produced large reply. Beyond it that reply becomes an error, because
-/// other clients may never read theirs.
-pub(crate) const OUTPUT_HARD_LIMIT: usize = 4 * OUTPUT_BUDGET;
+/// The budgets of all IO threads together are at most one part in this many of the memory.
+pub(crate) const OUTPUT_BUDGET_PARTS: u64 = 16;
 /// The memory that each IO thread is expected to need for its clients: the sum of its three budgets.
 pub(crate) const MEMORY_PER_IO_THREAD: u64 = 512 << 20;
 
@@ -63,6 +63,5 @@ const _: () = {
     assert!(MAX_BODY_LEN < INPUT_BUDGET, "a cluster's largest request leaves capacity for others");
     assert!(CLUSTERED_SLOTS * MAX_BATCH_BYTES <= MAX_CONNECTION_BYTES, "one connection can fill all slots");
     assert!(MAX_THREAD_BYTES + MAX_REPLY_LEN <= MAX_HELD_BYTES, "clients are slowed before replies are dropped");
-    assert!(OUTPUT_BUDGET + MAX_REPLY_LEN <= OUTPUT_HARD_LIMIT, "clients are slowed before replies are dropped");
     assert!((INPUT_BUDGET + MAX_THREAD_BYTES + OUTPUT_BUDGET) as u64 <= MEMORY_PER_IO_THREAD);
 };

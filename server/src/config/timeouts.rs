@@ -23,6 +23,13 @@ pub(crate) const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that ends its input this soon after a request has not timed out. It may still read the reply.
 pub(crate) const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
+/// Time for which a client must accept no reply before its requests are read ahead. One that reads is only slowed down.
+pub(crate) const READ_AHEAD_DELAY: Duration = Duration::from_millis(50);
+/// How often a backlog that cannot grow tries again.
+pub(crate) const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Time after which a client is disconnected if it accepts no reply and its backlog cannot grow. TCP shows a reader's
+/// progress only in steps of 64 KiB or more, so a shorter time would hit slow readers.
+pub(crate) const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
 const _: () = {
     assert!(10 * STALL_CHECK_INTERVAL.as_millis() <= DEFAULT_REQUEST_TIMEOUT.as_millis());

@@ -104,7 +104,7 @@ impl Connection {
             return self.pipeline.error(format_args!("ERR {error}"));
         }
         if !self.charge(Blocking::estimate_bytes(&command)) {
-            return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
+            return self.pipeline.refuse(OUT_OF_REQUEST_MEMORY);
         }
         self.blocking = Some(Box::new(Blocking::start(self.router(), command, sources)));
     }
@@ -306,7 +306,7 @@ impl Connection {
             Ok([statement]) => statements::execute(self.router(), address, statement, rows),
             Err(statements) => {
                 if !self.charge(statements::estimate_bytes(&statements)) {
-                    return self.pipeline.error(OUT_OF_REQUEST_MEMORY);
+                    return self.pipeline.refuse(OUT_OF_REQUEST_MEMORY);
                 }
                 self.pipeline.reply(|writer| writer.array(statements.len()));
                 self.statements = PendingStatements::new(statements, rows, &self.auth);
@@ -359,7 +359,6 @@ impl Connection {
                 self.answer_and_apply(LocalRequest::PubSub(request), Some(&mut prepared))
             }
             OperationResult::Prepared(prepared, pubsub::Next::Exec) => self.exec(Some(*prepared)),
-            OperationResult::Submit(command, shape) => pipeline.submit_logged_read(command, shape),
             OperationResult::Retry(command, shape) => self.router().execute(command, shape),
             OperationResult::Admitted(command, shape, permit) => {
                 // Others were active during the wait, so the write must not run on this thread.

@@ -4,8 +4,10 @@
 //! queue for the proxy, or runs as an [`Operation`]. A request that depends on earlier ones being answered is deferred
 //! until the queue is empty.
 
+pub(super) mod backlog;
 pub(super) mod calls;
 mod consumer;
+pub(super) mod deadlock;
 pub(super) mod input;
 pub(super) mod operation;
 pub(super) mod output;
@@ -79,6 +81,8 @@ enum LocalRead {
     /// The read found a key that has expired by the local clock but not by the ordered time, or writes to its
     /// collection kept overtaking it, or it lacks nodes.
     NeedsLog,
+    /// The reply is too long to be built on this thread.
+    TooLong,
 }
 
 /// Bytes by which writes may have grown values since the queue was last empty.
@@ -145,7 +149,7 @@ impl Pipeline {
             deferred: None,
             has_answered_with_array: false,
             exceeded_limits: Vec::new(),
-            output: Output::new(Rc::clone(&context.output_budget)),
+            output: Output::new(Rc::clone(&context), Arc::clone(&client)),
             consumer: Consumer::new(Rc::clone(&context), client.id()),
             calls: Calls::new(Rc::clone(&context), client),
             context,
@@ -297,8 +301,8 @@ impl Pipeline {
 
     /// Returns whether a command is far from the time and reply limits of a script call.
     pub(super) fn is_cheap(&self, command: &Command) -> bool {
-        let Estimate { work, reply_bytes, rewritten_bytes, .. } = self.estimate(command);
-        work as usize + reply_bytes + rewritten_bytes + command.size() <= MAX_OUTPUT
+        let estimate @ Estimate { work, reply_bytes, rewritten_bytes, .. } = self.estimate(command);
+        work as usize + reply_bytes + rewritten_bytes + command.size() <= MAX_OUTPUT && !estimate.may_have_long_reply()
     }
 
     /// Returns whether another request may start.
@@ -407,6 +411,12 @@ impl Pipeline {
         self.reply(|writer| writer.error(error));
     }
 
+    /// Like [`Pipeline::error`], for a request that has met a size limit or a lack of memory. That is also logged.
+    pub(super) fn refuse(&mut self, error: impl Display) {
+        self.output.log_refusal(&error);
+        self.error(error);
+    }
+
     pub(super) fn frame(&mut self, frame: &Frame) {
         self.reply(|writer| frame.write(writer));
     }
@@ -450,9 +460,14 @@ impl Pipeline {
         }
     }
 
-    /// Sends a read through the replicated log.
+    /// Sends a read through the replicated log, behind the unanswered writes. Replies are limited there, and the read
+    /// cannot be repeated once later writes have followed it. If its reply may be long, it is therefore deferred.
     pub(super) fn submit_logged_read(&mut self, command: Command, shape: Shape) {
-        self.submit(command.size(), self.estimate(&command), command, shape, Access::Read);
+        let estimate = self.estimate(&command);
+        if estimate.may_have_long_reply() {
+            return self.defer(Request::Execute { command, shape });
+        }
+        self.submit(command.size(), estimate, command, shape, Access::Read);
     }
 
     /// Estimates what a command makes each replica examine and write, and its reply, which can far exceed its own size.
@@ -469,7 +484,9 @@ impl Pipeline {
     fn submit(&mut self, size: usize, estimate: Estimate, mut command: Command, shape: Shape, access: Access) {
         let Growth { total, largest } = self.growth;
         let reply = (total - largest).saturating_mul(estimate.returned_values).saturating_add(estimate.reply_bytes);
-        let bytes = size + estimate.rewritten_bytes + estimate.work as usize + reply.min(MAX_REPLY_LEN);
+        // Later requests wait for a large collection to be renamed, because its new key does not show its size before.
+        let moved = estimate.moved_bytes.min(MAX_CONNECTION_BYTES);
+        let bytes = size + estimate.rewritten_bytes + moved + estimate.work as usize + reply.min(MAX_REPLY_LEN);
         if access == Access::Write {
             let growth = size + estimate.growth_bytes;
             self.growth = Growth { total: total.saturating_add(growth), largest: largest.max(growth) };
@@ -504,8 +521,9 @@ impl Pipeline {
     /// nothing, if the read may have seen the partial results of running workers.
     pub(super) fn try_read(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> bool {
         let (start, before) = (self.output.len(), self.context.server.replica.time_slices().map(|turns| turns.look()));
-        let LocalRead::Answered(newest) = self.read_local(command, shape, freshness) else {
-            self.read_through_log(command.clone(), shape.clone());
+        let outcome = self.read_local(command, shape, freshness);
+        let LocalRead::Answered(newest) = outcome else {
+            self.repeat_read(outcome, command.clone(), shape.clone(), freshness);
             return true;
         };
         let turns = self.context.server.replica.time_slices();
@@ -528,7 +546,7 @@ impl Pipeline {
                     Some(stored) if stored.value_type != ValueType::String => ControlFlow::Continue(()),
                     _ => {
                         output.write_value(stored.map(|stored| stored.value));
-                        ControlFlow::Break(Some(stored.map(|stored| stored.revision.instance())))
+                        ControlFlow::Break(Some(LocalRead::Answered(stored.map(|stored| stored.revision.instance()))))
                     }
                 };
                 if let ControlFlow::Break(answer) =
@@ -538,23 +556,34 @@ impl Pipeline {
                 }
             }
             Ok(engine.store().read_local(command, time)?.map(|reply| {
-                output.encode(reply, shape);
-                None
+                if reply.is_too_long() {
+                    return LocalRead::TooLong;
+                }
+                output.encode_read(reply, shape);
+                LocalRead::Answered(None)
             }))
         });
         let (outcome, fault) = match result {
-            Ok(answer) => (answer.map_or(LocalRead::NeedsLog, LocalRead::Answered), None),
+            Ok(answer) => (answer.unwrap_or(LocalRead::NeedsLog), None),
             Err(fault) => (LocalRead::Answered(None), Some(fault)),
         };
         output.finish_read(replica, start, fault);
         outcome
     }
 
-    /// Sends the oldest unanswered read through the log, for example to decide whether an in-flight write still sees a
-    /// key that has just expired. Later reads must not see an older state, so they are reissued afterwards.
-    fn read_through_log(&mut self, command: Command, shape: Shape) {
+    /// Repeats the oldest unanswered read, which has had this outcome. It goes through the log, for example to decide
+    /// whether an in-flight write still sees a key that has just expired. If its reply is long, it runs on a pinned cut
+    /// instead. Later reads must not see an older state, so they are reissued afterwards.
+    #[cold]
+    fn repeat_read(&mut self, outcome: LocalRead, command: Command, shape: Shape, freshness: Freshness) {
         self.mailbox.invalidate_reads();
-        self.operation = Some(operation::read_through_log(&self.context, &self.mailbox, command, shape));
+        let is_stale = freshness == Freshness::Stale;
+        let is_long = outcome == LocalRead::TooLong || self.estimate(&command).reply_bytes >= MAX_REPLY_LEN;
+        let stopwatch = self.calls.oldest_stopwatch();
+        self.operation = Some(match is_long {
+            true => operation::read_pinned(&self.context, command, shape, is_stale, stopwatch),
+            false => operation::read_through_log(&self.context, &self.mailbox, command, shape, stopwatch),
+        });
         self.effect = Effect::None;
     }
 
@@ -608,15 +637,19 @@ impl Pipeline {
             }
             (Some(Entry::Read { command, shape, freshness, .. }), Some(Completion::ReadReady(Ok(_view)))) => {
                 let began = self.calls.now();
-                if self.read_local(&command, &shape, freshness) == LocalRead::NeedsLog {
-                    self.read_through_log(command, shape);
+                let outcome = self.read_local(&command, &shape, freshness);
+                if !matches!(outcome, LocalRead::Answered(_)) {
+                    self.repeat_read(outcome, command, shape, freshness);
                 }
                 self.calls.end_execution(began);
             }
-            (Some(Entry::Read { command, shape, .. }), Some(Completion::Read(result, _charge))) => {
+            (Some(Entry::Read { command, shape, freshness, .. }), Some(Completion::Read(result, _charge))) => {
                 match result.transpose() {
+                    Some(Ok(reply)) if reply.is_too_long() => {
+                        self.repeat_read(LocalRead::TooLong, command, shape, freshness)
+                    }
                     Some(result) => self.output.write_read(replica, result, &shape),
-                    None => self.read_through_log(command, shape),
+                    None => self.repeat_read(LocalRead::NeedsLog, command, shape, freshness),
                 }
             }
             (Some(Entry::Read { .. }), Some(Completion::ReadReady(Err(refusal)))) => {

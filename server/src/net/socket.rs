@@ -41,6 +41,13 @@ enum Stream {
     Encrypted(Box<TlsStream<TcpStream>>),
 }
 
+/// How far a socket's output has got.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Progress {
+    sent_len: u64,
+    unacknowledged_len: Option<u64>,
+}
+
 /// A client's socket.
 pub(crate) struct Socket {
     stream: Stream,
@@ -131,6 +138,17 @@ impl Socket {
     pub(crate) fn acknowledged_len(&self) -> u64 {
         // With TLS, the queue is longer than its plain text.
         self.unacknowledged_len().map_or(0, |queued| self.flushed_len.saturating_sub(queued))
+    }
+
+    /// Returns a value that changes whenever the client's kernel accepts more of the output.
+    pub(crate) fn progress(&self) -> Progress {
+        Progress { sent_len: self.sent_len, unacknowledged_len: self.unacknowledged_len() }
+    }
+
+    /// Returns `Ready` when a read would not wait, with whether there is input rather than its end. Consumes nothing,
+    /// and ignores the little that TLS has buffered.
+    pub(crate) fn poll_has_input(&self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        self.tcp().poll_peek(context, &mut ReadBuf::new(&mut [0])).map_ok(|len| len > 0)
     }
 
     fn unacknowledged_len(&self) -> Option<u64> {

@@ -22,8 +22,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 const MAX_CALLBACK_BYTES: usize = 16 << 20;
 /// Replies up to this many bytes are not charged, because their number per connection is bounded.
 const SHORT_REPLY: usize = 1 << 10;
-/// Size in bytes above which a reply counts as large.
-const LONG_REPLY: usize = 1 << 20;
 
 /// A connection's reply accounting, shared with the thread that executes its reads.
 #[derive(Debug, Default)]
@@ -68,13 +66,14 @@ impl Drop for Charge {
     }
 }
 
-/// Wraps a command's reply for the mailbox and charges it, or drops it if too much memory is held by unread replies.
+/// Wraps a command's reply for the mailbox and charges it. Drops it if unread replies hold too much memory, but only if
+/// its own connection is one of the causes.
 pub(super) fn completion(reply: Reply, account: &Arc<ReplyAccount>, thread: &Arc<AtomicUsize>) -> Completion {
     let bytes = reply.size();
     if bytes <= SHORT_REPLY {
         return Completion::Reply(Ok(reply), None);
     }
-    let takes_much = bytes > LONG_REPLY || account.bytes.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES;
+    let takes_much = account.bytes.load(Ordering::Relaxed) >= MAX_CONNECTION_BYTES;
     match takes_much && thread.load(Ordering::Relaxed) >= MAX_HELD_BYTES {
         true => Completion::Reply(Ok(Reply::Failed(CommandError::ReplyLost)), None),
         false => Completion::Reply(Ok(reply), Some(Charge::new(account, thread, bytes))),
@@ -183,7 +182,8 @@ mod tests {
         let kept = waiting.iter().filter(|completion| is_kept(completion)).count() * value.len();
         assert!((MAX_HELD_BYTES..MAX_HELD_BYTES + 40 * MAX_CONNECTION_BYTES).contains(&kept), "{kept}");
         assert!(thread.load(Ordering::Relaxed) >= kept, "no more is read from sockets");
-        assert!(is_kept(&complete(&Arc::default())));
+        let job = Reply::Bytes(vec![0; 2 * LEN].into());
+        assert!(is_kept(&super::completion(job, &Arc::default(), &thread)), "another client gets what it has popped");
         drop(waiting);
         assert_eq!(thread.load(Ordering::Relaxed), 0);
     }

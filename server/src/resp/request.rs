@@ -26,7 +26,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use header::{Header, parse_header};
 use smallvec::SmallVec;
 
-/// Maximum number of arguments in a request, as in Redis.
+/// Maximum number of arguments in a request.
 pub const MAX_ARGUMENTS: usize = 1 << 20;
 /// Maximum length of an inline command in bytes, as in Redis.
 pub const MAX_INLINE_LEN: usize = 64 << 10;
@@ -207,7 +207,7 @@ impl RequestDecoder {
         self.remaining = usize::try_from(count)
             .ok()
             .filter(|&count| count <= self.limits.max_arguments)
-            .ok_or(ProtocolError::InvalidCount)?;
+            .ok_or(ProtocolError::TooManyArguments { max: self.limits.max_arguments })?;
         self.taken = header_len;
         self.state = State::Arguments;
         Ok(())
@@ -255,7 +255,7 @@ impl RequestDecoder {
         }
         let arguments = inline::split(&line).ok_or(ProtocolError::UnbalancedQuotes)?;
         if arguments.len() > self.limits.max_arguments {
-            return Err(ProtocolError::InvalidCount);
+            return Err(ProtocolError::TooManyArguments { max: self.limits.max_arguments });
         }
         match arguments.first() {
             None => Ok(Inline::Empty),

@@ -69,7 +69,7 @@ pub fn run(
         if let Some(sentinel) = server.sentinel.clone() {
             tokio::task::spawn_local(fail_requests_when_cut_off(sentinel, Rc::clone(&proxy)));
         }
-        let context = Rc::new(ThreadContext::new(server, request_clock, proxy, counters));
+        let context = Rc::new(ThreadContext::new(server, request_clock, proxy, counters, proxies));
         let confirmations = tokio::task::spawn_local(deliveries::confirm(Rc::clone(&context)));
         if is_first {
             tokio::task::spawn_local(deliveries::return_overdue(Rc::clone(&context)));

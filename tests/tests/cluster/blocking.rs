@@ -197,12 +197,12 @@ fn waiters_that_leave_take_nothing() {
     let _watchdog = Watchdog::minutes(5, "waiters_that_leave_take_nothing");
     let mut server = Server::start(&[SMALL, &["--io-threads", "2"]].concat());
     let mut admin = server.wire();
-    let mut waiters = [(); 8].map(|()| {
+    let mut waiters = [(); 7].map(|()| {
         let mut wire = server.wire();
         wire.exchange("CLIENT ID", "");
         (wire.words().replace(':', ""), blocked(wire, "BLMOVE l m LEFT LEFT 0"))
     });
-    let [timeout, error, killed, gone, flooding, first, second, last] = &mut waiters;
+    let [timeout, error, killed, gone, first, second, last] = &mut waiters;
     admin.exchange(&format!("CLIENT UNBLOCK {0}; CLIENT UNBLOCK {0}", timeout.0), ":1; :0");
     timeout.1.exchange("PING", "*-1; +PONG");
     admin.exchange(&format!("CLIENT UNBLOCK {} ERROR; CLIENT KILL ID {}", error.0, killed.0), ":1; :1");
@@ -210,7 +210,6 @@ fn waiters_that_leave_take_nothing() {
     gone.1.send(&b"SET late 1\r\n".repeat(100_000));
     gone.1.finish();
     assert_eq!([killed.1.rest(), gone.1.rest()], [b""; 2]);
-    flooding.1.exchange(&format!("EXISTS {}; ", "k".repeat(1 << 20)).repeat(65), "-ERR too many requests");
     assert_eq!(server.info("blocked_clients"), 3);
     for (_, waiter) in [first, second] {
         admin.exchange("RPUSH l a", ":1");

@@ -2,6 +2,7 @@
 
 mod disk;
 mod generator;
+mod large_reads;
 mod limited_memory;
 
 use skink_tests::cluster::{REPLICAS, wait_until};

@@ -3,6 +3,7 @@
 mod limits;
 mod malformed;
 mod memory;
+mod pipelines;
 
 use skink_tests::{Server, Wire};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -7,11 +7,11 @@ use super::router::Router;
 use super::watch::Watches;
 use crate::activity::blocking::registry::Signal;
 use crate::activity::blocking::waiter::{Events, Step, Waiter};
-use crate::activity::counters::ThreadCounters;
 use crate::connection::ThreadContext;
 use crate::connection::drain::Stage;
 use crate::connection::pipeline::Pipeline;
-use crate::connection::pipeline::input::{ENTRY_OVERHEAD, Input};
+use crate::connection::pipeline::backlog::{Backlog, ReadAhead};
+use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::net::socket::Socket;
 use crate::redis::Sources;
 use skink_engine::command::Command;
@@ -20,8 +20,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::time::Sleep;
 
-/// The most bytes of later requests. They must be read, because the end of the connection can only be seen after them.
-const MAX_LATER_INPUT: usize = 64 << 20;
 const TOO_MUCH_INPUT: &str = "ERR too many requests are waiting behind this blocking command, so it was not executed; \
     give it a connection of its own";
 
@@ -118,23 +116,23 @@ impl Blocking {
     }
 }
 
-/// Buffers the requests behind a blocking command, and answers it with an error if they do not fit beside the
-/// `retained` bytes. Returns `Ready` if the client has left.
+/// Buffers the requests behind a blocking command, because the end of the connection can only be seen after them.
+/// Answers the command with an error if there is no memory for them. Returns `Ready` if the client has left.
 pub(crate) fn read_ahead(
     cx: &mut Context<'_>,
     socket: &mut Socket,
-    input: &mut Input,
-    retained: Option<usize>,
+    backlog: &mut Backlog,
     pipeline: &mut Pipeline,
-    counters: &ThreadCounters,
 ) -> Poll<io::Result<()>> {
-    while input.buffered() < MAX_LATER_INPUT && input.reserve(retained) {
-        match ready!(input.poll_read(cx, socket))? {
-            0 => return Poll::Ready(Ok(())),
-            len => counters.input_bytes.add(len as u64),
+    loop {
+        match ready!(backlog.poll_fill(cx, socket, pipeline.output().len()))? {
+            ReadAhead::Buffered => {}
+            ReadAhead::Ended => return Poll::Ready(Ok(())),
+            ReadAhead::Full => {
+                pipeline.calls_mut().restart();
+                pipeline.refuse(TOO_MUCH_INPUT);
+                return Poll::Pending;
+            }
         }
     }
-    pipeline.calls_mut().restart();
-    pipeline.error(TOO_MUCH_INPUT);
-    Poll::Pending
 }

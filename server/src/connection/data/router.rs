@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | Write, or a read behind an unanswered write | The replicated log |
 //! | Read of keys | The local state: immediately if it is known to be current, otherwise after a read barrier |
-//! | Range read or count | An operation, once earlier requests are answered |
+//! | Count, read of keys that it does not name, or a long reply | An operation, once earlier requests are answered |
 //! | Anything that may exceed their limits, the disk or the memory | A script call |
 //! | A `FLUSHDB` that exceeds even those | An operation that deletes in steps |
 //!
@@ -26,7 +26,7 @@ use crate::redis::{Request, Shape};
 use crate::script::call::{Body, Step};
 use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{
-    Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition,
+    Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition, StringCommand,
 };
 use skink_engine::env::memory::{self, Purpose};
 use skink_replication::batch::admission::{Basis, Denial};
@@ -187,7 +187,7 @@ impl Router<'_> {
             && let Err(error) = memory::claim(Purpose::Request, demand.memory as usize + size)
         {
             self.context.counters.refused.add(1);
-            return self.pipeline.error(format_args!("ERR {error}"));
+            return self.pipeline.refuse(format_args!("ERR {error}"));
         }
         match verdict {
             Ok(reservation) => {
@@ -239,7 +239,13 @@ impl Router<'_> {
     fn read(&mut self, command: Command, shape: Shape) {
         let mut keys = 0;
         let footprint = command.footprint(&mut |_, _| keys += 1);
-        if keys > MAX_KEYS_PER_COMMAND && self.can_call(&command, &shape) {
+        let has_many_keys = keys > MAX_KEYS_PER_COMMAND;
+        // A call allows more work than a pinned read, but a shorter reply.
+        let needs_pin = footprint == Footprint::Everything
+            || has_many_keys
+                && matches!(command.action, Action::String(StringCommand::ReadMany { .. }))
+                && self.watches.is_empty();
+        if has_many_keys && !needs_pin && self.can_call(&command, &shape) {
             return self.call_large(command, shape);
         }
         let replica = &self.context.server.replica;
@@ -249,7 +255,7 @@ impl Router<'_> {
         // A removed replica never catches up, so it reports its removal instead of serving stale reads.
         let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
         let is_stale = self.may_read_stale() && !has_preconditions && !is_removed();
-        if guard.is_none() && footprint != Footprint::Everything {
+        if guard.is_none() && !needs_pin {
             return self.read_keys(command, shape, is_stale);
         }
         if !self.pipeline.is_drained() {
@@ -260,12 +266,11 @@ impl Router<'_> {
             None if command.action == DatabaseCommand::Count.into() => {
                 operation::count(replica, command.database, shape, is_stale)
             }
-            None if command.is_over_ranges() => {
-                operation::read_range(self.context, command, shape, is_stale, self.pipeline.calls_mut().stopwatch())
+            None => {
+                // A transaction or a `SORT` that may read any key is never stale.
+                let is_stale = is_stale && command.is_over_ranges();
+                operation::read_pinned(self.context, command, shape, is_stale, self.pipeline.calls_mut().stopwatch())
             }
-            // What remains is a transaction or a `SORT` that may read any key.
-            None if replica.is_current() => return self.pipeline.submit_logged_read(command, shape),
-            None => operation::submit_when_recovered(replica, command, shape),
         };
         self.pipeline.start(operation);
     }

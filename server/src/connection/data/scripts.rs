@@ -85,7 +85,7 @@ impl ScriptCalls {
         }
         // The message to the leader is another copy.
         if let Err(error) = memory::claim(Purpose::Request, encoded.len()) {
-            return pipeline.error(format_args!("ERR {error}"));
+            return pipeline.refuse(format_args!("ERR {error}"));
         }
         pipeline.add_script_call(encoded.len(), access);
         self.trailing_commands = if is_command { self.trailing_commands + 1 } else { 0 };

@@ -230,6 +230,11 @@ impl Calls {
         self.calls.back_mut().map(|call| call.stopwatch.get_or_insert_default().clone()).unwrap_or_default()
     }
 
+    /// Like [`Calls::stopwatch`], for the oldest request.
+    pub(crate) fn oldest_stopwatch(&mut self) -> Stopwatch {
+        self.calls.front_mut().map(|call| call.stopwatch.get_or_insert_default().clone()).unwrap_or_default()
+    }
+
     /// Records that an entry has left the pipeline's queue.
     pub(crate) fn advance(&mut self) {
         self.answered += 1;

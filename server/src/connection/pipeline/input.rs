@@ -1,5 +1,6 @@
 //! A connection's input buffer and request decoder, and the limit on the memory of requests.
 
+use super::backlog::Backlog;
 use crate::config::sizes::{INPUT_BUDGET, SMALL_INPUT};
 use crate::net::socket::Socket;
 use crate::resp::{Arguments, ProtocolError, RequestDecoder, RequestLimits};
@@ -9,7 +10,7 @@ use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 /// Bytes to reserve in the buffer for one socket read.
 const READ_LEN: usize = 16 << 10;
@@ -30,6 +31,8 @@ pub(crate) struct InputBudget {
 pub(crate) struct Input {
     decoder: RequestDecoder,
     buffer: BytesMut,
+    /// The input that follows `buffer`. It is not charged to `budget`.
+    backlog: Backlog,
     /// Upper bound on the bytes of the allocation behind `buffer`. Even a short remainder keeps all of it alive.
     allocated: usize,
     budget: Rc<InputBudget>,
@@ -39,7 +42,12 @@ pub(crate) struct Input {
 
 impl Input {
     pub(crate) fn new(budget: Rc<InputBudget>, limits: RequestLimits) -> Input {
-        Input { decoder: RequestDecoder::new(limits), buffer: BytesMut::new(), allocated: 0, budget, charged: 0 }
+        let (buffer, backlog) = Default::default();
+        Input { decoder: RequestDecoder::new(limits), buffer, backlog, allocated: 0, budget, charged: 0 }
+    }
+
+    pub(crate) fn backlog_mut(&mut self) -> &mut Backlog {
+        &mut self.backlog
     }
 
     pub(crate) fn set_limits(&mut self, limits: RequestLimits) {
@@ -48,7 +56,7 @@ impl Input {
 
     /// Returns the bytes received that belong to no started request.
     pub(crate) fn buffered(&self) -> usize {
-        self.buffer.len() + self.decoder.held()
+        self.buffer.len() + self.decoder.held() + self.backlog.len()
     }
 
     /// Takes the next request from the buffer. Returns `None` if it is still incomplete.
@@ -77,8 +85,14 @@ impl Input {
         true
     }
 
-    /// Reads from the socket and returns the number of bytes, which is 0 at the end of the stream.
+    /// Reads from the backlog, or else from the socket, into [reserved](Input::reserve) capacity. Returns the number of
+    /// bytes, which is 0 at the end of the stream.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<io::Result<usize>> {
+        if self.backlog.len() > 0 {
+            // Like a socket, a long backlog must let other connections run.
+            ready!(tokio::task::coop::poll_proceed(cx)).made_progress();
+            return Poll::Ready(Ok(self.backlog.take(&mut self.buffer)));
+        }
         tokio_util::io::poll_read_buf(Pin::new(socket), cx, &mut self.buffer)
     }
 

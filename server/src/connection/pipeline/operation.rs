@@ -73,8 +73,6 @@ pub(crate) enum OperationResult {
     Watch(Result<Vec<Precondition>, String>),
     /// A key watched as absent now exists. The read that detected this must still be executed.
     WatchedKeyAppeared(Command, Shape),
-    /// The whole state is available, so this read can be submitted to the replicated log.
-    Submit(Command, Shape),
     /// A write has waited for a script, the ordered time, the routing of messages or admission, and is checked again.
     Retry(Command, Shape),
     /// A heavy write has waited for its permit, and is checked again.
@@ -215,9 +213,9 @@ pub(crate) fn await_permit(context: &ThreadContext, demand: Demand, command: Com
     })
 }
 
-/// Runs a range read on a blocking thread, against a cut pinned between two batches. The cut is up to date unless
-/// `is_stale` is set.
-pub(crate) fn read_range(
+/// Runs a read of many keys, or one with a long reply, on a blocking thread against a cut pinned between two batches.
+/// No write waits for it or overtakes it. The cut is up to date unless `is_stale` is set.
+pub(crate) fn read_pinned(
     context: &Rc<ThreadContext>,
     command: Command,
     shape: Shape,
@@ -251,7 +249,7 @@ pub(crate) fn read_range(
             let stopwatch = stopwatch.clone();
             let read = move || {
                 let _lap = stopwatch.start();
-                (cut.read_local(&command, time).transpose(), permit)
+                (cut.read_large(&command, time).transpose(), permit)
             };
             match run_blocking(read).await {
                 Ok((Some(result), _)) => return OperationResult::LocalRead(result, shape),
@@ -281,26 +279,19 @@ pub(crate) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<
     }
 }
 
-/// Reads keys through the replicated log.
+/// Reads keys through the replicated log, or from a pinned cut if the reply is too long for that.
 pub(crate) fn read_through_log(
     context: &Rc<ThreadContext>,
     mailbox: &Rc<Mailbox>,
     command: Command,
     shape: Shape,
+    stopwatch: Stopwatch,
 ) -> Operation {
-    let (proxy, mailbox) = (Rc::clone(&context.proxy), Rc::clone(mailbox));
-    Box::pin(async move { OperationResult::LoggedRead(proxy.read_through_log(command, &mailbox).await, shape) })
-}
-
-/// Waits for the whole state before submitting a command that may read all of it. Waiting in the replicated log would
-/// block all later commands.
-pub(crate) fn submit_when_recovered(replica: &Arc<Replica>, command: Command, shape: Shape) -> Operation {
-    let whole = read_barrier(Arc::clone(replica), ReadSet::Everything, false, |_| ());
+    let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
     Box::pin(async move {
-        match whole.await {
-            Ok(Ok(())) => OperationResult::Submit(command, shape),
-            Ok(Err(refusal)) => OperationResult::Refused(refusal),
-            Err(_) => OperationResult::Close,
+        match context.proxy.read_through_log(command.clone(), &mailbox).await {
+            Ok(reply) if reply.is_too_long() => read_pinned(&context, command, shape, false, stopwatch).await,
+            result => OperationResult::LoggedRead(result, shape),
         }
     })
 }

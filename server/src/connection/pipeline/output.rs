@@ -1,41 +1,60 @@
 //! A connection's output buffer, the error replies for failed commands, and the limits on unread replies.
 
 use super::calls::Lookups;
-use crate::config::sizes::{MAX_OUTPUT, OUTPUT_BUDGET, OUTPUT_HARD_LIMIT};
+use crate::activity::clients::Client;
+use crate::config::sizes::{MAX_OUTPUT, OUTPUT_BUDGET, OUTPUT_BUDGET_PARTS};
+use crate::connection::ThreadContext;
 use crate::net::socket::Socket;
 use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
 use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use bytes::BytesMut;
 use skink_engine::command::{Access, CommandError, Reply};
-use skink_engine::env::memory::{self, Purpose};
+use skink_engine::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose, SMALL_BUFFER};
 use skink_engine::error::Fault;
 use skink_replication::batch::WriteError;
 use skink_replication::runtime::Replica;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
+use std::fmt::Display;
 use std::io;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 
 /// A buffer larger than this is freed when it is empty.
 const SMALL_OUTPUT: usize = 64 << 10;
 
-/// Replacing a reply of up to this many bytes by an error would save no memory.
+/// A reply of up to this many bytes claims no memory.
 const SHORT_REPLY: usize = 256;
 
 /// The error that replaces a large read reply.
-const OUT_OF_REPLY_MEMORY: &str =
-    "ERR out of reply memory: other clients have not read their large replies yet; try again later";
+const OUT_OF_REPLY_MEMORY: &str = "ERR out of reply memory: large requests or unread replies hold too much of it; try \
+    again later, read less at a time, or give the server more memory";
 /// The error that replaces the large reply of a command that may have written.
 const REPLY_LOST: &str = "UNCERTAIN the write was executed, but its reply was dropped: too much memory is held by \
     large replies that clients have not read yet";
 
 /// The reply memory of one IO thread's connections.
-#[derive(Default)]
 pub(crate) struct OutputBudget {
     used: Cell<usize>,
-    /// Connections that wait for `used` to fall.
-    waiters: RefCell<Vec<Waker>>,
+    limit: usize,
+}
+
+impl OutputBudget {
+    /// Creates the budget for one of `io_threads` threads.
+    pub(crate) fn new(io_threads: usize) -> OutputBudget {
+        let share = MemoryBudget::of_process().bytes() / OUTPUT_BUDGET_PARTS / io_threads as u64;
+        OutputBudget { used: Cell::new(0), limit: share.min(OUTPUT_BUDGET as u64) as usize }
+    }
+}
+
+/// How many unread replies a connection may have. It is reset whenever the client accepts some.
+#[derive(Clone, Copy)]
+enum Room {
+    /// This many bytes, or more within the thread's budget.
+    UpTo(usize),
+    /// No more, because memory is short.
+    Exhausted,
 }
 
 /// Whether the next reply belongs to a blocking command.
@@ -51,9 +70,11 @@ pub(crate) struct Output {
     /// The bytes that have left the buffer.
     sent_len: u64,
     version: ProtocolVersion,
-    budget: Rc<OutputBudget>,
-    /// Bytes charged to `budget`.
+    context: Rc<ThreadContext>,
+    client: Arc<Client>,
+    /// Bytes charged to the thread's budget.
     charged: usize,
+    room: Room,
     /// Whether there was no room when the connection last yielded.
     was_full: bool,
     /// The lookups behind the reply that is being written.
@@ -62,13 +83,15 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn new(budget: Rc<OutputBudget>) -> Output {
+    pub(crate) fn new(context: Rc<ThreadContext>, client: Arc<Client>) -> Output {
         Output {
             buffer: BytesMut::new(),
             sent_len: 0,
             version: ProtocolVersion::default(),
-            budget,
+            context,
+            client,
             charged: 0,
+            room: Room::UpTo(MAX_OUTPUT),
             was_full: false,
             lookups: Lookups::default(),
             mode: Mode::Plain,
@@ -150,21 +173,65 @@ impl Output {
         self.buffer.extend_from_slice(reply);
     }
 
-    pub(crate) fn encode(&mut self, reply: Reply, shape: &Shape) {
+    /// Logs the error for a request that has met a size limit or a lack of memory.
+    #[cold]
+    pub(crate) fn log_refusal(&self, error: impl Display) {
+        if self.context.server.refusal_limiter.may_log() {
+            tracing::warn!(client = %self.client.address(), "request exceeded a limit: {error}");
+        }
+    }
+
+    fn refuse(&mut self, error: &str) {
+        self.log_refusal(error);
+        self.writer().error(error);
+    }
+
+    fn encode(&mut self, reply: Reply, shape: &Shape) {
         if let Mode::Blocking(withheld) = &mut self.mode
             && shape.withholds(&reply)
         {
             *withheld = Some(reply);
             return;
         }
+        if let Reply::Failed(error) = &reply
+            && (reply.is_too_long() || matches!(error, CommandError::OutOfMemory(_)))
+        {
+            self.log_refusal(error);
+        }
         self.lookups.count_reply(&reply);
         shape.present(reply).write(&mut self.writer());
+    }
+
+    /// Writes the reply to a local read if there is memory for it. [`Output::finish_read`] must follow.
+    pub(crate) fn encode_read(&mut self, reply: Reply, shape: &Shape) {
+        let (start, len) = (self.len(), reply.data_len());
+        if len > MAX_OUTPUT && self.grow_by(len).is_err() {
+            self.discard(start);
+            return self.refuse(OUT_OF_REPLY_MEMORY);
+        }
+        self.buffer.truncate(start);
+        self.encode(reply, shape);
+    }
+
+    /// Appends `len` zeros. Each step is touched as soon as it is claimed, because the claims of other threads see only
+    /// the memory that is resident.
+    #[cold]
+    fn grow_by(&mut self, len: usize) -> Result<(), OutOfMemory> {
+        memory::claim(Purpose::Request, len)?;
+        let end = self.len() + len;
+        self.buffer.reserve(len);
+        while self.len() < end {
+            let next = end.min(self.len() + CLAIM_STEP);
+            memory::claim_growth(Purpose::Request, self.len(), next)?;
+            self.buffer.resize(next, 0);
+        }
+        Ok(())
     }
 
     /// Writes the reply to a local read, which bypassed the replicated log.
     pub(crate) fn write_read(&mut self, replica: &Replica, result: Result<Reply, Fault>, shape: &Shape) {
         let start = self.len();
-        let result = result.map(|reply| self.encode(reply, shape));
+        let result = result.map(|reply| self.encode_read(reply, shape));
         self.finish_read(replica, start, result.err());
     }
 
@@ -173,7 +240,7 @@ impl Output {
         if let Some(fault) = fault {
             self.writer().error(report_fault(replica, &fault));
         }
-        self.enforce_hard_limit(start, Access::Read);
+        self.claim_reply(start, Access::Read);
     }
 
     /// Writes the reply to a command that went through the replicated log.
@@ -188,7 +255,7 @@ impl Output {
             Reply::Failed(CommandError::Corrupt(found)) => {
                 output.writer().error(report_fault(replica, &Fault::corrupt(&found.path, found.offset, found.what)))
             }
-            Reply::Failed(CommandError::ReplyLost) => output.writer().error(reply_lost(access)),
+            Reply::Failed(CommandError::ReplyLost) => output.refuse(reply_lost(access)),
             reply => output.encode(reply, shape),
         });
     }
@@ -206,32 +273,27 @@ impl Output {
             Err(error) if access == Access::Write => self.writer().error(write_error_text(&error)),
             Err(error) => self.writer().error(refusal_text(&error.for_read())),
         }
-        self.enforce_hard_limit(start, access);
+        self.claim_reply(start, access);
     }
 
     /// Returns whether there is memory for a message of `more` bytes.
     pub(crate) fn can_hold(&self, more: usize) -> bool {
-        self.is_within_hard_limit(more) && memory::claim(Purpose::Request, more).is_ok()
+        memory::claim(Purpose::Request, more).is_ok()
     }
 
-    /// Returns whether the output stays within the hard limit with `more` bytes.
-    fn is_within_hard_limit(&self, more: usize) -> bool {
-        let (len, others) = (self.len() + more, self.charged_to_others());
-        len <= MAX_OUTPUT || others == 0 || others + len <= OUTPUT_HARD_LIMIT
-    }
-
-    /// Replaces the reply at offset `start` with an error if it exceeds the memory limit.
-    fn enforce_hard_limit(&mut self, start: usize, access: Access) {
+    /// Claims the memory of the reply at offset `start`. If there is none, a large reply is replaced with an error, and
+    /// a small one makes later requests wait until the client reads.
+    fn claim_reply(&mut self, start: usize, access: Access) {
         let len = self.len() - start;
-        if len <= SHORT_REPLY {
+        let purpose = if access == Access::Write { Purpose::WriteReply } else { Purpose::Request };
+        if len <= SHORT_REPLY || memory::claim_growth(purpose, start, self.len()).is_ok() {
             return;
         }
-        let purpose = if access == Access::Write { Purpose::WriteReply } else { Purpose::Request };
-        if len > MAX_OUTPUT && !self.is_within_hard_limit(0)
-            || memory::claim_growth(purpose, start, self.len()).is_err()
-        {
+        if len <= SMALL_BUFFER {
+            self.room = Room::Exhausted;
+        } else {
             self.discard(start);
-            self.writer().error(reply_lost(access));
+            self.refuse(reply_lost(access));
         }
     }
 
@@ -240,6 +302,9 @@ impl Output {
         let end = self.end();
         let polled = socket.poll_send(cx, &mut self.buffer);
         self.sent_len = end - self.len() as u64;
+        if polled.is_ready() {
+            self.room = Room::UpTo(MAX_OUTPUT);
+        }
         polled
     }
 
@@ -252,28 +317,25 @@ impl Output {
     }
 
     fn charged_to_others(&self) -> usize {
-        self.budget.used.get() - self.charged
+        self.context.output_budget.used.get() - self.charged
     }
 
     /// Returns whether the connection's or the thread's budget allows more unread replies. A waiter may always
     /// finish, or a client that does not read would hold up the waiters behind it.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.len() < MAX_OUTPUT
-            || self.is_blocking()
-            || self.charged_to_others() + self.len().max(self.charged) < OUTPUT_BUDGET
+        let is_in_budget =
+            || self.charged_to_others() + self.len().max(self.charged) < self.context.output_budget.limit;
+        matches!(self.room, Room::UpTo(len) if self.len() < len || is_in_budget()) || self.is_blocking()
+    }
+
+    /// Lets the output grow to `len` bytes, until the client accepts some of it.
+    pub(crate) fn allow(&mut self, len: usize) {
+        self.room = Room::UpTo(len.max(MAX_OUTPUT));
     }
 
     /// Call before yielding, so that [`Output::take_regained_capacity`] detects memory that is freed in the meantime.
     pub(crate) fn note_if_full(&mut self) {
         self.was_full = !self.has_capacity();
-    }
-
-    /// If there is no room, arranges a wake-up for when another connection frees reply memory.
-    pub(crate) fn wake_when_freed(&mut self, cx: &Context<'_>) {
-        self.note_if_full();
-        if self.was_full {
-            self.budget.waiters.borrow_mut().push(cx.waker().clone());
-        }
     }
 
     /// Returns whether there is room now but was none when the connection yielded.
@@ -291,10 +353,8 @@ impl Output {
         if charge == 0 {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        self.budget.used.set(self.charged_to_others() + charge);
-        if charge < std::mem::replace(&mut self.charged, charge) {
-            self.budget.waiters.take().into_iter().for_each(Waker::wake);
-        }
+        self.context.output_budget.used.set(self.charged_to_others() + charge);
+        self.charged = charge;
     }
 }
 

@@ -7,9 +7,15 @@ use thiserror::Error;
 /// The error's text is the reply, including its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProtocolError {
-    /// The count after `*` is invalid or too large.
+    /// The count after `*` is invalid.
     #[error("ERR Protocol error: invalid multibulk length")]
     InvalidCount,
+    /// The request has too many arguments.
+    #[error("ERR Protocol error: invalid multibulk length, at most {max} arguments are allowed; split the command")]
+    TooManyArguments {
+        /// The limit.
+        max: usize,
+    },
     /// The length after `$` is invalid.
     #[error("ERR Protocol error: invalid bulk length")]
     InvalidBulkLength,
@@ -40,4 +46,11 @@ pub enum ProtocolError {
     /// The client sent an HTTP request.
     #[error("ERR Protocol error: this is not an HTTP server (possible cross protocol scripting)")]
     CrossProtocol,
+}
+
+impl ProtocolError {
+    /// Returns whether the request is well-formed so far, but too large.
+    pub(crate) fn is_limit(self) -> bool {
+        matches!(self, Self::TooManyArguments { .. } | Self::BulkTooLong { .. } | Self::RequestTooLong { .. })
+    }
 }

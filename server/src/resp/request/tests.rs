@@ -61,7 +61,7 @@ fn malformed_requests_get_redis_errors() {
     let long_line = vec![b'a'; MAX_INLINE_LEN + 1];
     let cases: &[(&[u8], &str)] = &[
         (b"*x\r\n", "invalid multibulk length"),
-        (b"*101\r\n", "invalid multibulk length"),
+        (b"*101\r\n", "invalid multibulk length, at most 100 arguments are allowed; split the command"),
         (b"*99999999999999999999", "invalid multibulk length"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$1001\r\n", "invalid bulk length, at most 1000 bytes are allowed"),

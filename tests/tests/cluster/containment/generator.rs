@@ -39,6 +39,8 @@ pub struct Burst {
     pub requests: Vec<Vec<u8>>,
     /// How long the client leaves the replies unread.
     pub reading_delay: Duration,
+    /// Whether it reads no reply until it has sent all requests.
+    pub is_blocking: bool,
     pub summary: String,
 }
 
@@ -98,7 +100,8 @@ impl Generator {
     pub fn next_burst(&mut self) -> Burst {
         let repeats = self.pick(&[1, 1, 3, 12, 40, 200]);
         self.budget = MAX_BURST_LEN / repeats;
-        let commands = match self.random.random_range(0..20) {
+        let kind = self.random.random_range(0..23);
+        let commands = match kind {
             0 => vec![words("FLUSHDB")],
             1..=4 => self.large_value(),
             5..=8 => {
@@ -106,14 +109,35 @@ impl Generator {
                 vec![[start.to_vec(), self.command()].concat()]
             }
             9..=13 => [vec![words("MULTI")], self.sequence(repeats), vec![words("EXEC")]].concat(),
-            _ => self.sequence(repeats),
+            14..=19 => self.sequence(repeats),
+            20 | 21 => self.large_read(),
+            _ => self.long_pipeline(),
         };
         let shown = |word: &Vec<u8>| word[..word.len().min(20)].escape_ascii().to_string() + " ";
         let summary = commands.iter().take(4).flat_map(|command| command.iter().take(8).map(shown)).collect();
         let select = words(&format!("SELECT {}", self.database));
         let encode = |command: Words| request(&Vec::from_iter(command.iter().map(Vec::as_slice)));
         let requests = [select].into_iter().chain(commands).map(encode).collect();
-        Burst { requests, reading_delay: Duration::from_millis(self.pick(&[0, 0, 0, 0, 0, 0, 0, 1000])), summary }
+        let reading_delay = Duration::from_millis(self.pick(&[0, 0, 0, 0, 0, 0, 0, 1000]));
+        Burst { requests, reading_delay, is_blocking: kind > 21, summary }
+    }
+
+    /// Returns commands that read up to 640 MB at once.
+    fn large_read(&mut self) -> Vec<Words> {
+        let count = self.pick(&[5, 15, 40]);
+        let reads = match self.random.random_bool(0.5) {
+            true => vec![words(&format!("MGET{}", " string0".repeat(count)))],
+            false => [vec![words("MULTI")], vec![words("LRANGE long 0 -1"); count], vec![words("EXEC")]].concat(),
+        };
+        let push = [words("LPUSH long"), vec![vec![b'1'; MAX_VALUE_LEN]]].concat();
+        [vec![words("SETRANGE string0 16000000 x"), words("DEL long"), push], reads].concat()
+    }
+
+    /// Returns reads whose requests exceed the socket buffers, and whose replies have up to 400 MB.
+    fn long_pipeline(&mut self) -> Vec<Words> {
+        let key = "k".repeat(4000);
+        let write = words(&format!("SETRANGE {key} {} x", self.pick(&[1000, 20_000])));
+        [vec![write], vec![words(&format!("GET {key}")); self.pick(&[5000, 20_000])]].concat()
     }
 
     /// Returns commands that build a large value of any type.

@@ -9,7 +9,7 @@ use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Watchdog, Wire, seed};
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -124,7 +124,13 @@ fn send_random_requests(
         wire.set_patience(Duration::from_secs(300));
         let mut sender = wire.stream().try_clone().unwrap();
         std::thread::scope(|scope| {
-            scope.spawn(|| burst.requests.iter().try_for_each(|request| sender.write_all(request)));
+            let sending = scope.spawn(|| burst.requests.iter().try_for_each(|request| sender.write_all(request)));
+            if burst.is_blocking
+                && let Err(error) = sending.join().unwrap()
+            {
+                assert!(matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe), "{error}");
+                return *counts.entry("disconnected".into()).or_default() += 1;
+            }
             std::thread::sleep(burst.reading_delay);
             for _ in burst.requests.iter().take_while(|_| Instant::now() < end) {
                 let reply = wire.try_reply().unwrap_or_else(|error| panic!("{error} in {}", burst.summary));

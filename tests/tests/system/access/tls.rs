@@ -93,12 +93,13 @@ fn connect(server: &Server, folder: &Path) -> StreamOwned<ClientConnection, TcpS
 fn long_pipelines_survive_tls() {
     let _watchdog = Watchdog::minutes(5, "long_pipelines_survive_tls");
     let (server, folder) = start();
-    let value = vec![b'v'; 30_000];
+    let value = vec![b'v'; 20_000];
     let mut stream = connect(&server, folder.path());
-    let get = request(&[b"GET", b"k"]);
-    let hello = [request(&[b"AUTH", PASSWORD.as_bytes()]), request(&[b"SET", b"k", &value])].concat();
-    // About 60 MB of replies, none of which the client reads until it has sent everything.
-    let count = 2000;
+    let key = [b'k'; 4000];
+    let get = request(&[b"GET", &key]);
+    let hello = [request(&[b"AUTH", PASSWORD.as_bytes()]), request(&[b"SET", &key, &value])].concat();
+    // The replies exceed the output budget, and the remaining requests exceed the socket buffers.
+    let count = 15_000;
     stream.write_all(&hello).unwrap();
     stream.write_all(&get.repeat(count)).unwrap();
     stream.write_all(&request(&[b"QUIT"])).unwrap();
@@ -106,7 +107,7 @@ fn long_pipelines_survive_tls() {
     let mut replies = Vec::new();
     // Reading to the end succeeds only if the server sends close_notify.
     stream.read_to_end(&mut replies).unwrap();
-    let reply = [b"$30000\r\n".as_slice(), &value, b"\r\n"].concat();
+    let reply = [b"$20000\r\n".as_slice(), &value, b"\r\n"].concat();
     assert_eq!(replies.len(), 10 + count * reply.len() + 5);
     assert!(replies[10..replies.len() - 5].chunks(reply.len()).all(|found| found == reply));
     all_are_gone(&server);

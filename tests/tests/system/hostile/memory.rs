@@ -86,30 +86,6 @@ fn queued_large_replies_drain_while_request_waits() {
     (0..1_000_000).for_each(|_| assert_eq!(wire.reply(), b"$1\r\nv\r\n"));
 }
 
-/// All connections of an I/O thread share one budget for unread replies.
-#[test]
-#[ignore = "slow: takes several seconds"]
-fn blocked_pipeline_resumes_when_others_read() {
-    const COUNT: usize = 2_000_000;
-    let _watchdog = Watchdog::minutes(5, "blocked_pipeline_resumes_when_others_read");
-    let server = Server::start(&["--io-threads", "1"]);
-    let (mut first, mut second) = (server.wire(), server.wire());
-    let value = noise(1 << 20, 9);
-    assert_eq!(first.call(&[b"SET", b"long", &value]), b"+OK\r\n");
-    assert_eq!(first.call(&[b"SET", b"key", &[b'v'; 40]]), b"+OK\r\n");
-    first.send(&pipeline(&["GET long"]).repeat(120));
-    std::thread::scope(|scope| {
-        let second = scope.spawn(move || {
-            second.send(&pipeline(&["GET key"]).repeat(COUNT));
-            (0..COUNT).for_each(|_| assert_eq!(second.reply().len(), 47));
-        });
-        // By then the server has stopped reading from the second client.
-        std::thread::sleep(Duration::from_secs(3));
-        (0..120).for_each(|_| assert_eq!(first.reply().len(), value.len() + 12));
-        second.join().unwrap();
-    });
-}
-
 #[test]
 #[ignore = "slow: takes several seconds"]
 fn unfinished_large_requests_use_bounded_memory() {
@@ -188,10 +164,10 @@ fn concurrent_range_reads_use_bounded_threads() {
 }
 
 #[test]
-#[ignore = "slow: takes several seconds"]
+#[ignore = "needs root and a memory cgroup"]
 fn oversized_reply_uses_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "oversized_reply_uses_bounded_memory");
-    let mut server = Server::start(&[]);
+    let mut server = Server::start_with_memory(512, &[]);
     let value = noise(1 << 20, 9);
     assert_eq!(server.wire().call(&[b"SET", b"big", &value]), b"+OK\r\n");
     attack(&mut server, |server| {
@@ -271,10 +247,10 @@ fn many_unexecuted_transactions_use_bounded_memory() {
 }
 
 #[test]
-#[ignore = "slow: takes several seconds"]
+#[ignore = "needs root and a memory cgroup"]
 fn many_unread_replies_use_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "many_unread_replies_use_bounded_memory");
-    let mut server = Server::start(&["--io-threads", "1"]);
+    let mut server = Server::start_with_memory(1024, &["--io-threads", "1"]);
     assert_eq!(server.wire().call(&[b"SET", b"long", &noise(15 << 20, 9)]), b"+OK\r\n");
     attack(&mut server, |server| {
         let before = server.anonymous_memory();
@@ -288,27 +264,27 @@ fn many_unread_replies_use_bounded_memory() {
         let taken = server.anonymous_memory().saturating_sub(before);
         assert!(taken < 3 * MOST, "{} MiB", taken >> 20);
         let replies = wires.iter_mut().map(|wire| wire.reply());
-        let refused = replies.filter(|reply| reply.starts_with(b"-ERR out of reply")).count();
+        let refused = replies.filter(|reply| reply.starts_with(b"-ERR out of ")).count();
         assert!((15..29).contains(&refused), "{refused} of 30 are refused");
     });
 }
 
 #[test]
-#[ignore = "slow: takes several seconds"]
+#[ignore = "needs root and a memory cgroup"]
 fn unread_replies_after_writes_use_bounded_memory() {
     let _watchdog = Watchdog::minutes(5, "unread_replies_after_writes_use_bounded_memory");
-    let server = Server::start(&["--io-threads", "1"]);
+    let server = Server::start_with_memory(1024, &["--io-threads", "1"]);
     assert_eq!(server.wire().call(&[b"SET", b"long", &noise(15 << 20, 9)]), b"+OK\r\n");
     let before = server.anonymous_memory();
     let mut wires: Vec<Wire> = (0..30).map(|_| server.wire()).collect();
     for wire in &mut wires {
-        wire.send(&pipeline(&["INCR n", "MGET long long long long"]));
+        wire.send(&pipeline(&["INCR n", "MGET long long"]));
         assert!(wire.reply().starts_with(b":"));
     }
     let taken = server.anonymous_memory().saturating_sub(before);
     assert!(taken < 4 * MOST, "{} MiB", taken >> 20);
     let replies = wires.iter_mut().map(|wire| wire.reply());
-    let lost = replies.filter(|reply| reply.starts_with(b"-ERR out of reply memory")).count();
+    let lost = replies.filter(|reply| reply.starts_with(b"-ERR out of ")).count();
     assert!(lost >= 10, "{lost} of 30 are lost");
 }
 

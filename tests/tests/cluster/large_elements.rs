@@ -116,25 +116,18 @@ fn travel(places: &[Place], in_scripts: u8, seed: u64, format: &str) {
     cluster.finish();
 }
 
-proptest! {
-    // A case takes many seconds. Set `SKINK_LARGE_CASES` for more.
-    #![proptest_config(ProptestConfig {
-        cases: std::env::var("SKINK_LARGE_CASES").map_or(1, |cases| cases.parse().unwrap()),
-        max_shrink_iters: 0,
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
-
-    #[test]
-    #[ignore = "runs alone: a busy machine causes elections"]
-    fn largest_element_survives_every_type_and_transfer(
+/// A case takes many seconds. Set `PROPTEST_CASES` for more than one.
+#[test]
+#[ignore = "runs alone: a busy machine causes elections"]
+fn largest_element_survives_every_type_and_transfer() {
+    let cases = std::env::var("PROPTEST_CASES").map_or(1, |cases| cases.parse().unwrap());
+    let config = ProptestConfig { cases, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default() };
+    proptest!(config, |(
         places in Just(PLACES).prop_shuffle(),
         in_scripts in any::<u8>(),
         seed in any::<u64>(),
         format in select(vec!["jsonl", "csv"]),
-    ) {
-        travel(&places, in_scripts, seed, format);
-    }
+    )| travel(&places, in_scripts, seed, format));
 }
 
 /// Takes a job as Laravel does: it counts the attempt, and reserves the changed job in a sorted set.

@@ -51,7 +51,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use write_back::DeferralLimit;
 
-/// The most expired keys that wait for a prompt sweep. Further ones are left to the regular one.
+/// The most expired keys that wait for a prompt sweep. Further ones are left to the regular one. The limit halves for
+/// every 4 KiB of a key, which bounds their memory.
 const MAX_EXPIRED_READS: usize = 16_384;
 
 /// The live state: the segments of one data directory.
@@ -145,7 +146,7 @@ impl Store {
     fn note_expired(&self, key: Key<'_>) {
         if self.settings().notifications.include(EventClass::Expired) {
             let mut keys = self.expired_reads.lock();
-            if keys.len() < MAX_EXPIRED_READS {
+            if keys.len() < MAX_EXPIRED_READS >> (key.name.len() >> 12) {
                 keys.insert(key.to_buf());
             }
         }

@@ -63,7 +63,8 @@ struct Flush {
     database: Space,
     stopwatch: Stopwatch,
     cut: Option<PinnedCut>,
-    /// Whether steps leave the space that compaction needs. That ends if compaction frees nothing.
+    /// Whether steps leave the space to compact any segment. If that frees nothing, they go on until only the part of
+    /// the reserve is left that sweeps leave too.
     spares_compaction: bool,
     /// Whether a step may have been executed.
     has_deleted: bool,
@@ -161,13 +162,15 @@ impl Flush {
             let mut margin = 0;
             if replica.admission().is_nearly_full() {
                 self.cut = None;
-                margin = if self.spares_compaction { replica.engine().disk_space().headroom_to_compact() } else { 0 };
+                let disk = replica.engine().disk_space();
+                margin =
+                    if self.spares_compaction { disk.headroom_to_compact() } else { disk.disk_space_reserve() / 4 };
             }
             let demand = Demand { disk: demand.disk + margin, ..demand };
             match replica.reserve(demand, Basis::Measured, KeyGrowth::new()) {
                 Ok(reservation) => return Ok(reservation),
                 Err(_) if clock.now() < deadline => tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await,
-                Err(_) if margin > 0 => {
+                Err(_) if margin > 0 && self.spares_compaction => {
                     self.spares_compaction = false;
                     deadline += RECLAIM_TIMEOUT;
                 }

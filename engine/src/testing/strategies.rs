@@ -193,7 +193,8 @@ pub fn key() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         200 => usual.prop_map(Bytes::from_static),
         60 => select(collection::KEYS).prop_map(Bytes::from),
-        1 => select(vec![MAX_V7_KEY_LEN, MAX_V7_KEY_LEN + 1, MAX_KEY_LEN, MAX_KEY_LEN + 1]).prop_map(|len| Bytes::from(vec![b'k'; len])),
+        1 => select(vec![MAX_V7_KEY_LEN, MAX_V7_KEY_LEN + 1, MAX_KEY_LEN, MAX_KEY_LEN + 1])
+            .prop_map(|len| Bytes::from(vec![b'k'; len])),
     ]
 }
 

@@ -51,10 +51,10 @@ pub use crate::backup::{BackupInfo, Backups, Outgoing};
 pub use crate::checkpoint::transfer::{CheckedIncoming, CheckpointReceiver, Incoming};
 pub use crate::checkpoint::{CheckpointInfo, Checkpoints, Cut, Images, MAX_HOLD, PinnedCheckpoint};
 pub use crate::directory::create::{EngineOptions, Identity};
-pub use crate::maintenance::{Compaction, CompactionStatus, Maintenance};
+pub use crate::maintenance::{Compaction, CompactionStatus, ExpiryCursor, Maintenance};
 pub use crate::pacing::debt::{Debt, Gauges};
 pub use crate::pacing::disk_space::{DiskSpace, Headroom};
-pub use crate::segment::{Unnamed, Verdict};
+pub use crate::segment::{ExpiredKeys, Unnamed, Verdict};
 pub use crate::store::{
     Among, ChangeFeed, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, Store, Version,
 };

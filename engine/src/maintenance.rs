@@ -13,11 +13,10 @@ use crate::checkpoint::{BackgroundWork, Checkpoints};
 use crate::command::Command;
 use crate::directory::OpenDirectory;
 use crate::error::Fault;
-use crate::key::KeyBuf;
 use crate::pacing::debt::{Debt, Tolerance};
 use crate::pacing::disk_space::DiskSpace;
 use crate::pacing::writeback::{MIN_STEP, Writeback};
-use crate::segment::{Installed, Kind, Reading, Segment, SegmentCut};
+use crate::segment::{ExpiredKeys, Installed, Segment, SegmentCut};
 use crate::store::{self, OrphanCursor, Store};
 use parking_lot::Mutex;
 use requests::Requests;
@@ -41,6 +40,12 @@ pub(crate) struct Components {
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) backups: Arc<Backups>,
+}
+
+/// Where the search for expired keys continues.
+#[derive(Debug, Default)]
+pub struct ExpiryCursor {
+    segment: usize,
 }
 
 /// Chooses and performs the next unit of background work.
@@ -302,46 +307,45 @@ impl Maintenance {
         Ok(has_removed)
     }
 
-    /// Scans about `limit` keys for expired ones, starting at `cursor` (0 to begin) and skipping segments without
-    /// expiring keys. Returns the expired keys and the next cursor, which is 0 at the end.
+    /// Continues the search for keys that have expired at `now_ms`, for at most one pass over the installed segments.
+    /// It then maps the expiries of records that an install has not read, for later searches.
+    /// Each of the two ends early if `continues` returns false, which is asked after each step of about 256 KiB.
     ///
-    /// The keys are not deleted here but by a replicated `KeyspaceCommand::Sweep` command (E2). On
-    /// corruption the rest of the segment is skipped; see [`Maintenance::take_corruption`].
-    ///
-    /// # Errors
-    /// Fails on an IO error.
-    pub fn expired_keys(&self, cursor: u64, now_ms: u64, limit: usize) -> Result<(Vec<KeyBuf>, u64), Fault> {
-        let mut keys = Vec::new();
-        let mut look = |index: usize, digest: u32, limit, found: &mut usize| {
-            let segment = &self.store.segments()[index];
-            if segment.expiring_records() == 0 {
-                return Ok(1 << 32);
-            }
-            let guard = self.store.lock_segment(index)?;
-            let (step, file) = (guard.installed().scan_step(digest.into()..1 << 32, limit)?, guard.installed().share());
-            drop(guard);
-            let Some(file) = file else { return Ok(1 << 32) };
-            step.read(&file, Reading::Heads, &mut |_, record| {
-                *found += 1;
-                if record.head.kind == Kind::Put
-                    && record.head.expires_at_ms != 0
-                    && record.head.expires_at_ms <= now_ms
-                {
-                    keys.push(record.key.to_buf());
-                }
-                Ok(())
+    /// The keys are not deleted here but by a replicated `KeyspaceCommand::Sweep` command (E2), and each pass finds
+    /// them again until then. Corrupt records are skipped; see [`Maintenance::take_corruption`].
+    pub fn expired_keys(
+        &self,
+        cursor: &mut ExpiryCursor,
+        now_ms: u64,
+        continues: impl Fn(&ExpiredKeys) -> bool,
+    ) -> ExpiredKeys {
+        let (segments, mut found) = (self.store.segments(), ExpiredKeys::default());
+        let has_more = |step: Result<bool, Fault>| {
+            step.unwrap_or_else(|fault| {
+                self.progress.lock().unreported = Some(fault);
+                false
             })
         };
-        let next = store::scan(cursor, limit, self.store.segments().len(), |index, digest, limit, found| {
-            match look(index, digest, limit, found) {
-                Err(fault @ Fault::Corrupt { .. }) => {
-                    self.progress.lock().unreported = Some(fault);
-                    Ok(1 << 32)
+        // The next search begins at the next segment, so that one with many expired keys does not delay the others.
+        'pass: for _ in segments {
+            let segment = &segments[cursor.segment];
+            cursor.segment = (cursor.segment + 1) % segments.len();
+            let mut is_unfinished = segment.expiring_records() > 0;
+            while is_unfinished {
+                is_unfinished = has_more(segment.find_expired(now_ms, &mut found));
+                if !continues(&found) {
+                    break 'pass;
                 }
-                covered => covered,
             }
-        })?;
-        Ok((keys, next))
+        }
+        for segment in segments.iter().filter(|segment| segment.expiring_records() > 0) {
+            while has_more(segment.map_expiries(&mut found)) {
+                if !continues(&found) {
+                    return found;
+                }
+            }
+        }
+        found
     }
 
     /// Continues the search for the nodes of deleted collections by about `limit` records (at least 1), and returns the

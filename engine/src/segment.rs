@@ -15,6 +15,7 @@ mod check;
 mod compaction;
 pub(crate) mod deferred;
 mod delta;
+mod expiry_map;
 mod file;
 mod image;
 mod install;
@@ -44,6 +45,7 @@ pub(crate) use check::{
     check_segment_file, covered_by_image, too_short,
 };
 pub(crate) use compaction::{CompactionStep, Replaced, compact};
+pub use expiry_map::ExpiredKeys;
 pub(crate) use file::SegmentFile;
 #[cfg(feature = "testing")]
 pub(crate) use image::Image;

@@ -27,7 +27,6 @@ pub(crate) use orphans::find_orphans;
 pub use outbox::Published;
 pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
-pub(crate) use view::scan;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{AtomicSettings, EventClass, ResidentTrees, Settings};

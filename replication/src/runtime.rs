@@ -5,7 +5,7 @@
 //! ```text
 //! submit(batch) --> queue --> node: propose, decide (one WAL write) --> deliver --> execution --> replies
 //!                                                                         |
-//!                                 marker: cut --> background thread: checkpoint, compaction, images, sweeps
+//!                                 marker: cut --> background thread: checkpoint, compaction, images
 //! ```
 //!
 //! A standalone server is a cluster of one, whose node has no peer sessions.

@@ -6,6 +6,7 @@ mod collection_defects;
 mod compaction;
 mod corruption;
 mod deliveries;
+mod expiry;
 mod full_disk;
 mod handoff;
 mod hard_links;
@@ -22,14 +23,14 @@ mod threads;
 mod write_cost;
 mod write_path;
 
-use super::{Engine, EngineOptions, Identity, Version};
+use super::{Engine, EngineOptions, ExpiryCursor, Identity, Version};
 use crate::command::{
     Command, Context, DatabaseCommand, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply, StringCommand,
     Transaction,
 };
 use crate::directory::OpenDirectory;
 use crate::env::Environment;
-use crate::key::{Space, ValueType};
+use crate::key::{KeyBuf, Space, ValueType};
 use crate::pacing::writeback::Writeback;
 use crate::position::{Instance, Revision};
 use crate::segment::{Place, Segment};
@@ -65,6 +66,14 @@ pub(crate) fn put(engine: &Engine, number: u64, key: &str, value: impl Into<Byte
 
 pub(crate) fn get(engine: &Engine, key: &str) -> Option<Vec<u8>> {
     engine.store().read(key.as_bytes().into(), 1_000, |stored| stored.map(|stored| stored.value.to_vec())).unwrap()
+}
+
+/// Returns the keys that have expired at `now_ms`. The first search maps what the installs have not read.
+pub(crate) fn expired_keys(engine: &Engine, now_ms: u64) -> Vec<KeyBuf> {
+    (0..engine.store().segment_count()).for_each(|segment| drop(engine.store().install_segment(segment)));
+    let search = || engine.maintenance().expired_keys(&mut ExpiryCursor::default(), now_ms, |_| true);
+    search();
+    search().keys
 }
 
 fn keys(reply: Reply) -> Vec<String> {

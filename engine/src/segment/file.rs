@@ -10,6 +10,7 @@ use crate::env::map::{Appender, Growth, ReadAround, Reader};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
 use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -50,6 +51,13 @@ impl SegmentFile {
     /// Prepares for reading most of the file.
     pub(super) fn read_around(&self) -> ReadAround {
         self.reader.read_around()
+    }
+
+    /// Starts to read these offsets from the disk, unless the kernel reads ahead in this file.
+    pub(super) fn load(&self, offsets: Range<u64>) {
+        if let Some(needed) = self.reader.needed(offsets.start, offsets.end - offsets.start) {
+            needed.load();
+        }
     }
 
     /// Prefetches a record.
@@ -190,6 +198,11 @@ impl RecordFile {
             RecordFile::Followed(file) => Some(file.clone()),
             RecordFile::Nothing => None,
         }
+    }
+
+    /// Returns whether a handle reads this mapping. A later install has another, even if the file's name is the same.
+    pub(super) fn is_read_by(&self, handle: &SegmentFile) -> bool {
+        matches!(self, RecordFile::Appended(file) if Arc::ptr_eq(&file.path, &handle.path))
     }
 
     /// Makes everything written so far visible to existing handles.

@@ -189,6 +189,9 @@ impl Installed {
     /// Verifies and indexes the records of a cut that follow the `covered` bytes of the image.
     fn index_tail(&mut self, covered: u64, cut: &SegmentCut) -> Result<(), Fault> {
         (self.covered, self.imaged) = (covered, covered);
+        if self.totals.expiring_records > 0 {
+            self.expiry_map.set_unmapped(PAGE_LEN as u64..covered);
+        }
         let mut offset = covered;
         let counts = covered <= MAX_COUNTED || covered == cut.length;
         while offset < cut.length {

@@ -10,6 +10,7 @@
 
 use super::backup_backed::whole_pages;
 use super::delta::{Delta, DeltaSlot};
+use super::expiry_map::ExpiryMap;
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
 use super::rebuild::ReadError;
@@ -78,6 +79,7 @@ pub(crate) struct Installed {
     pub(super) tombstone_horizon: Revision,
     /// Zone map of the records written since this generation was installed or created.
     pub(super) zone_map: ZoneMap,
+    pub(super) expiry_map: ExpiryMap,
 }
 
 impl Installed {
@@ -100,6 +102,7 @@ impl Installed {
             totals: Totals::default(),
             tombstone_horizon: Revision::default(),
             zone_map: ZoneMap::default(),
+            expiry_map: ExpiryMap::new(place.segments),
         }
     }
 
@@ -339,6 +342,7 @@ impl Installed {
             let head = Head { previous: old.previous, ..head };
             if self.appender().overwrite(*offset, head.record_len as usize, |room| head.write(key.name, value, room)) {
                 self.zone_map.note(*offset, head.revision.instance());
+                self.expiry_map.note(*offset, head.expires_at_ms);
                 self.count_overwritten(*offset, key.space, Contribution::of(old, hash), Contribution::of(&head, hash));
                 return Ok(());
             }
@@ -346,6 +350,7 @@ impl Installed {
         let head = Head { previous: previous.map_or(0, |(_, offset, _)| offset), ..head };
         let offset = self.appender().append(head.record_len as usize, |room| head.write(key.name, value, room));
         self.zone_map.note(offset, head.revision.instance());
+        self.expiry_map.note(offset, head.expires_at_ms);
         self.point_to(hash, previous.map(|(found, _, old)| (found, old)), &head, offset);
         Ok(())
     }
@@ -384,6 +389,7 @@ impl Installed {
         if found.is_none() && head.previous != 0 {
             return Err(self.damaged(offset, "record does not point to its key's previous version"));
         }
+        self.expiry_map.note(offset, head.expires_at_ms);
         if counts {
             let previous = found.map(|found| self.record(head.previous).map(|old| (found, old.head))).transpose()?;
             self.point_to(hash, previous, &head, offset);

@@ -152,6 +152,7 @@ impl NextImage {
                 }
                 new.file = std::mem::take(&mut old.file);
                 (new.tombstone_horizon, new.zone_map) = (old.tombstone_horizon, std::mem::take(&mut old.zone_map));
+                std::mem::swap(&mut new.expiry_map, &mut old.expiry_map);
                 let old = guard.replace(new, false);
                 drop(guard);
                 drop(old);

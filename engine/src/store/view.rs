@@ -192,7 +192,7 @@ pub(super) fn scan_space(
 
 /// Scans the segments in order, each in digest order. A cursor holds the segment number (high 32 bits) and a digest
 /// (low 32 bits), so it stays valid across inserts, deletes and restarts, and on every replica.
-pub(crate) fn scan(
+pub(super) fn scan(
     cursor: u64,
     limit: usize,
     segments: usize,

@@ -1,9 +1,10 @@
-//! The background thread: checkpoints, archiving, write-behind, compaction, index images, expiry, reaping and
-//! scrubbing.
+//! The background thread: checkpoints, archiving, write-behind, compaction, index images, reaping and scrubbing.
+//! It also owns the thread that searches for expired keys.
 
 mod reaper;
 mod scrubber;
 mod space;
+mod sweeper;
 
 use crate::log_reader::archiver;
 use crate::paxos::Configuration;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use sweeper::Sweeper;
 
 /// Polling interval while no job is queued.
 const STEP: Duration = Duration::from_millis(50);
@@ -34,14 +36,6 @@ const CHECKPOINT_RATE: f64 = 5e8;
 /// new bytes. A hot key causes several of those per second.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MINOR_BYTES: u64 = 16 << 20;
-/// Keys visited by one scan for expired keys.
-const SWEEP_LOOK: usize = 2000;
-/// Maximum consecutive scans while many keys have expired.
-const MAX_LOOKS: usize = 8;
-/// Scanning for expired keys uses at most `1 / SWEEP_SHARE` of the thread's time.
-const SWEEP_SHARE: u32 = 3;
-/// Maximum keys in one sweep command.
-const SWEEP_KEYS: usize = 500;
 /// Maximum bytes of records that a segment installation has to index after a graceful shutdown.
 const LAST_IMAGE_TAIL: u64 = 256 << 10;
 
@@ -131,6 +125,7 @@ pub(crate) fn start(
         wants_checkpoint: AtomicBool::new(false),
     });
     let handle = Handle { common: Arc::clone(&common) };
+    let sweeper = Sweeper::start(Arc::clone(&shared))?;
     let thread = spawn("skink-background", move || {
         let closes = Arc::clone(&common);
         let must_stop = Arc::clone(&shared);
@@ -138,8 +133,6 @@ pub(crate) fn start(
             shared,
             common,
             first_configuration,
-            sweep_cursor: 0,
-            sweep_due: Instant::now(),
             reaper: Reaper::new(),
             scrub_segment: 0,
             scrub_due: Instant::now(),
@@ -150,9 +143,10 @@ pub(crate) fn start(
             checkpoint_time: None,
             log_due: Instant::now(),
         };
-        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).unwrap_or_else(|_| {
-            Err(Fault::Bug("the background thread panicked on a broken invariant; see the message above".into()))
-        });
+        let result =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run(&sweeper))).unwrap_or_else(|_| {
+                Err(Fault::Bug("the background thread panicked on a broken invariant; see the message above".into()))
+            });
         if let Err(fault) = &result {
             tracing::error!(%fault, "background work failed");
         }
@@ -161,6 +155,7 @@ pub(crate) fn start(
         closes.state.lock().is_closed = true;
         closes.wake.notify_all();
         must_stop.wake_up();
+        sweeper.stop();
         result
     })?;
     Ok((handle, thread))
@@ -170,8 +165,6 @@ struct Worker {
     shared: Arc<Shared>,
     common: Arc<Common>,
     first_configuration: Configuration,
-    sweep_cursor: u64,
-    sweep_due: Instant,
     reaper: Reaper,
     scrub_segment: usize,
     scrub_due: Instant,
@@ -189,7 +182,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self) -> Result<(), Fault> {
+    fn run(mut self, sweeper: &Sweeper) -> Result<(), Fault> {
         let engine = Arc::clone(&self.shared.engine);
         self.remove_obsolete_files()?;
         if engine.store().backup_backed_count() == 0 {
@@ -197,6 +190,7 @@ impl Worker {
         }
         self.has_more_work = !self.install_waiting();
         loop {
+            sweeper.check()?;
             self.remove_obsolete_files()?;
             allow_full(disown_linked_copies(&engine))?;
             let job = {
@@ -455,7 +449,7 @@ impl Worker {
             self.shared.wake_up();
         }
         // Sweep even while compaction has work left, which can last for hours.
-        allow_full(self.sweep())?;
+        allow_full(self.sweep_read_keys())?;
         // On a full disk, tombstones must not take the space that compaction needs.
         if !(engine.store().orphan_count() > 0
             && engine.disk_space().is_disk_full()
@@ -466,31 +460,10 @@ impl Worker {
         if self.has_more_work { Ok(()) } else { self.scrub() }
     }
 
-    fn sweep(&mut self) -> Result<(), Fault> {
+    /// Sweeps the expired keys that commands have met, ahead of any backlog of the [`Sweeper`].
+    fn sweep_read_keys(&self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
-        let begun = Instant::now();
-        // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
-        let now_ms = engine.environment().clock.now_ms();
-        for keys in engine.store().take_expired_reads(now_ms)?.chunks(SWEEP_KEYS) {
-            let _ = self.shared.push(Job::Sweep(keys.to_vec()));
-        }
-        // Only the leader scans for expired keys.
-        if engine.store().expiring_count() == 0 || begun < self.sweep_due || !self.shared.leads.load(Ordering::Relaxed)
-        {
-            return Ok(());
-        }
-        for _ in 0..MAX_LOOKS {
-            let (keys, cursor) = engine.maintenance().expired_keys(self.sweep_cursor, now_ms, SWEEP_LOOK)?;
-            self.sweep_cursor = cursor;
-            for keys in keys.chunks(SWEEP_KEYS) {
-                let _ = self.shared.push(Job::Sweep(keys.to_vec()));
-            }
-            if keys.len() < SWEEP_LOOK / 4 || cursor == 0 {
-                break;
-            }
-        }
-        // Throttle the scan, which would otherwise occupy the whole thread when keys are read from disk.
-        self.sweep_due = begun + STEP.max(SWEEP_SHARE * begun.elapsed());
+        sweeper::propose(&self.shared, &engine.store().take_expired_reads(engine.environment().clock.now_ms())?);
         Ok(())
     }
 }

@@ -347,7 +347,7 @@ impl Runner {
             }
             Job::Current(batch) => self.node.when_current(batch),
             Job::Pin(reply) => reply(self.shared.engine.store().pin(self.node.executed(), self.node.time_ms())),
-            // The background thread finds the same keys again.
+            // The next search finds the same keys again.
             Job::Sweep(_) | Job::Reap(..) if !self.shared.admission.allows_cleanup() => {}
             Job::Sweep(keys) => self.node.sweep(keys),
             Job::Reap(commands, reply) => self.node.propose_cleanup(commands, Some(reply)),

@@ -1,11 +1,10 @@
 //! Keyspace notifications across replicas and failures.
 
 use crate::SMALL;
-use skink_tests::cluster::{REPLICAS, others};
+use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::server::run;
 use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 const SET: &str = "CONFIG SET notify-keyspace-events";
 const GET: &str = "CONFIG GET notify-keyspace-events";
@@ -94,42 +93,17 @@ fn flags_hold_everywhere_and_after_a_restart_or_a_restore() {
     wire.exchange("CONFIG GET timeout; CONFIG GET *", "*2 timeout 500; *");
 }
 
-/// The regular sweep starts when the first key gets an expiry, and visits at most 40,000 keys a second, in the order of
-/// `SCAN`. So it needs five seconds to reach the last keys, and finds an expired key that nobody reads before them.
+/// The engine's tests count the records that a search reads. Here, no timer may be missed.
 #[test]
-#[ignore = "runs alone: the reads must come before the sweep"]
-fn expired_keys_that_are_read_overtake_the_sweep() {
-    let _watchdog = Watchdog::minutes(10, "expired_keys_that_are_read_overtake_the_sweep");
-    let cluster = start();
-    let follower = cluster.follower();
-    let (mut wire, mut subscriber) = (cluster.wire(follower), subscriber(&cluster, follower));
-    for batch in 0..20 {
-        let pairs: String = (0..10_000).map(|key| format!(" {batch}.{key} v")).collect();
-        wire.exchange(&format!("MSET{pairs}"), "+OK");
-    }
-    let (mut connection, mut sample, mut cursor) = (cluster.server(follower).connect(), Vec::new(), 0_u64);
-    loop {
-        let mut scan = redis::cmd("SCAN");
-        scan.arg(cursor).arg(&["MATCH", "0.???", "COUNT", "1000"]);
-        let (next, keys): (u64, Vec<String>) = scan.query(&mut connection).unwrap();
-        sample.extend(keys);
-        cursor = next;
-        if cursor == 0 {
-            break;
-        }
-    }
-    let reads = ["GET", "EXISTS", "EVAL return(redis.call('GET',KEYS[1])) 1"];
-    let last = sample.split_off(sample.len() - reads.len());
-    let unread = &sample[sample.len() * 95 / 100];
-    // The sweep skips segments in which no key has an expiry.
-    let lasting = sample.iter().map(|key| format!("EXPIRE {key} 3600; "));
-    let expiring = [unread].into_iter().chain(&last).map(|key| format!("PEXPIRE {key} 1; "));
-    let requests: Vec<String> = lasting.chain(expiring).collect();
-    wire.exchange(&requests.concat(), &":1; ".repeat(requests.len()));
-    std::thread::sleep(Duration::from_millis(3));
-    let requests: String = reads.iter().zip(&last).map(|(read, key)| format!("{read} {key}; ")).collect();
-    wire.exchange(&requests, &"; ".repeat(reads.len()));
-    let first: BTreeSet<String> = reads.iter().map(|_| next_key(&mut subscriber)).collect();
-    assert_eq!(first, BTreeSet::from_iter(last), "after {requests}the unread key is {unread}");
-    assert_eq!(next_key(&mut subscriber), *unread);
+#[ignore = "slow: takes several seconds"]
+fn timers_in_a_checkpoint_expire_after_all_replicas_restart() {
+    let _watchdog = Watchdog::minutes(5, "timers_in_a_checkpoint_expire_after_all_replicas_restart");
+    let mut cluster = start();
+    let expiry = |key| if key % 100 == 0 { " PX 3000" } else { "" };
+    write(&mut cluster.wire(1), (0..5000).map(|key| format!("SET {key} {key:01000}{}", expiry(key))));
+    // A graceful stop takes a checkpoint, whose records the next start does not read.
+    REPLICAS.into_iter().for_each(|replica| cluster.server_mut(replica).stop());
+    cluster.restart_all();
+    let size = || cluster.wire(1).insist_on("DBSIZE");
+    wait_until("the timers to expire", || size().starts_with(":4950"), size);
 }

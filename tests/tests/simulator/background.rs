@@ -133,8 +133,8 @@ impl World {
         }
         if engine.store().expiring_count() > 0 {
             let now_ms = engine.environment().clock.now_ms();
-            let (keys, cursor) = engine.maintenance().expired_keys(process.sweep_cursor, now_ms, 100)?;
-            process.sweep_cursor = cursor;
+            let keys =
+                engine.maintenance().expired_keys(&mut process.sweep_cursor, now_ms, |it| it.records_read < 100).keys;
             if !keys.is_empty() {
                 self.input(at, Input::Sweep(keys));
             }

@@ -3,7 +3,7 @@
 use crate::deliveries::Deliveries;
 use bytes::Bytes;
 use skink_engine::command::{Command, Notifications};
-use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming, OrphanCursor};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
@@ -96,7 +96,7 @@ pub struct Process {
     pub encoder: BatchEncoder,
     pub jobs: VecDeque<Job>,
     /// The cursor for the next scan for expired keys.
-    pub sweep_cursor: u64,
+    pub sweep_cursor: ExpiryCursor,
     pub orphan_cursor: OrphanCursor,
     /// Earlier commands of the reaper, which it will propose late or again.
     pub late_reaps: Vec<Command>,
@@ -138,7 +138,7 @@ impl Process {
             deliveries,
             encoder: BatchEncoder::default(),
             jobs: VecDeque::new(),
-            sweep_cursor: 0,
+            sweep_cursor: ExpiryCursor::default(),
             orphan_cursor: OrphanCursor::default(),
             late_reaps: Vec::new(),
             came_with: Instance::ZERO,

@@ -183,7 +183,8 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("expiry scan", |it, _| {
         let maintenance = it.engine.maintenance();
         vec![sorted(|found| {
-            found.extend(maintenance.expired_keys(0, u64::MAX, 1000)?.0.iter().map(|key| format!("{key:?}")));
+            it.engine.store().install_segment(0)?;
+            found.extend(super::expired_keys(&it.engine, u64::MAX).iter().map(|key| format!("{key:?}")));
             maintenance.take_corruption().map_or(Ok(0), Err)
         })]
     }),

@@ -82,7 +82,7 @@ fn maintenance_reports_corruption_once_and_continues() {
     assert!(matches!(outcomes.last(), Some(Ok(false))));
     let cuts = engine.store().segment_cuts();
     assert!(cuts[index].generation == cut.generation && cuts[1 - index].length < 1 << 20, "{cuts:?}");
-    assert_eq!(engine.maintenance().expired_keys(0, u64::MAX, 100).unwrap(), (Vec::new(), 0));
+    assert_eq!(super::expired_keys(&engine, u64::MAX), []);
     assert!(engine.maintenance().take_corruption().is_some() && engine.maintenance().take_corruption().is_none());
     // The cause may go away, for example when the key of a corrupt value is deleted.
     disk.flip_bit(&path, 4096 + 1, 0).unwrap();

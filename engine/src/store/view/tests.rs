@@ -126,7 +126,7 @@ fn expiry_and_flush_change_counts_but_not_pinned_cut() {
     engine
         .store()
         .handoff_receiver()
-        .disown(&engine.maintenance().expired_keys(0, 1, 1 << 20).unwrap().0, at(2).revision(0))
+        .disown(&crate::engine::tests::expired_keys(&engine, 1), at(2).revision(0))
         .unwrap();
     assert_eq!(counts(), FILLED.map(|(_, count, _)| count / 2));
     engine

@@ -31,6 +31,7 @@ mod session;
 
 pub(crate) use sentinel::SentinelConnection;
 
+use crate::activity::blocking::waiter::Step;
 use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
 use crate::activity::feed::FeedReader;
@@ -144,6 +145,7 @@ pub(crate) struct Connection {
     watches: Watches,
     scripts: ScriptCalls,
     blocking: Option<Box<Blocking>>,
+    consumer_updates: blocking::ConsumerUpdates,
     subscriptions: Subscriptions,
     monitor: Option<FeedReader>,
     statements: PendingStatements,
@@ -169,6 +171,7 @@ impl Connection {
             watches: Watches::default(),
             scripts: ScriptCalls::default(),
             blocking: None,
+            consumer_updates: blocking::ConsumerUpdates::default(),
             subscriptions: context.server.broker.subscriptions(client.id()),
             monitor: None,
             statements: PendingStatements::default(),
@@ -492,6 +495,9 @@ impl Connection {
                 self.publish_usage();
                 return Ok(false);
             };
+            if is_new && matches!(step, Step::Probe(_)) {
+                self.consumer_updates.submit_if_due(&self.context, blocking.waiter());
+            }
             self.take_step(step, is_stale);
         }
         self.end_step(reply_start);

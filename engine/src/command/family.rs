@@ -32,6 +32,7 @@ pub mod collection;
 pub(super) mod double;
 pub(super) mod float;
 pub(super) mod options;
+mod portion;
 mod preview;
 
 use super::evaluation::{Evaluated, Evaluation};

@@ -64,6 +64,12 @@ pub const fn max_entry_len(max_value_len: usize) -> usize {
     }
 }
 
+/// Returns the bytes after which a command stops if it may do less than it is asked: [`MAX_PAGE_BYTES`]. Only tests
+/// limit values to less than 1 MiB, and so fill a portion with a few elements.
+pub(super) fn portion_len(max_value_len: usize) -> u64 {
+    (64 * max_value_len).clamp(1, MAX_PAGE_BYTES) as u64
+}
+
 /// The bytes of a chunk of a string. A change to one bit writes this much, and a read looks up a record for each.
 pub(crate) const CHUNK_LEN: usize = 4 << 10;
 

@@ -18,6 +18,7 @@ mod sorted_sets;
 mod streams;
 mod transaction;
 mod types;
+mod ways_out;
 
 use crate::command::{Command, CommandError, Context, Expiry, Limit, Put, PutMode, Reply, StringCommand, Transaction};
 use crate::position::Revision;

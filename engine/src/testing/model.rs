@@ -209,6 +209,29 @@ pub fn agree(model: &Reply, reply: &Reply) -> bool {
     }
 }
 
+/// The bytes that a command may still take, if it may do less than it is asked.
+#[derive(Clone, Copy)]
+struct Portion(usize);
+
+impl Portion {
+    fn is_full(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns the elements up to the one that fills it. `len` returns an element's bytes.
+    fn of<T>(&mut self, elements: impl IntoIterator<Item = T>, len: impl Fn(&T) -> usize) -> Vec<T> {
+        let mut taken = Vec::new();
+        for element in elements {
+            self.0 = self.0.saturating_sub(len(&element) + 32);
+            taken.push(element);
+            if self.is_full() {
+                break;
+            }
+        }
+        taken
+    }
+}
+
 /// Returns the names of the keys that a command references.
 fn names(command: &Command) -> Vec<&Bytes> {
     match &command.action {
@@ -246,6 +269,13 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
+    fn portion(&self) -> Portion {
+        match self.model.settings.version {
+            ClusterVersion::V7 => Portion(usize::MAX),
+            ClusterVersion::V8 => Portion((64 * self.context.max_value_len).min(32 << 20)),
+        }
+    }
+
     fn key(&self, name: &Bytes) -> KeyBuf {
         KeyBuf::new(self.database, name.clone())
     }

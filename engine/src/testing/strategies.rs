@@ -25,6 +25,7 @@ pub use row::row_command;
 
 use super::state::{Record, Records};
 use crate::command::family::sorted_set::SortedSetOperation;
+use crate::command::family::stream::{Reader, SEEN_PRECISION_MS};
 use crate::command::{
     Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, MAX_V7_KEY_LEN, Publish, SortedSetCommand, StreamCommand,
     Transaction, Unmet,
@@ -53,7 +54,7 @@ pub struct Step {
     pub context: Context,
 }
 
-/// Generates a sequence of commands. The time between two commands varies from 0 to 300 ms. Only histories
+/// Generates a sequence of commands. The time between two commands varies from 0 to 2 s. Only histories
 /// have deliveries, rows and the commands of `newer_relative`.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     // Half of the histories favor one collection type, so that its collections grow and its commands meet.
@@ -93,7 +94,11 @@ fn newer_relative(command: Command) -> Command {
             SortedSetCommand::One { key, operation: SortedSetOperation::RankWithScore { member, order } }.into()
         }
         Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) => {
-            StreamCommand::MissingConsumers { keys, group: reader.group, consumer: reader.consumer }.into()
+            let Reader { group, consumer, acknowledges } = *reader;
+            match acknowledges {
+                true => StreamCommand::SeeConsumer { keys, group, consumer }.into(),
+                false => StreamCommand::MissingConsumers { keys, group, consumer }.into(),
+            }
         }
         action => action,
     };
@@ -101,7 +106,7 @@ fn newer_relative(command: Command) -> Command {
 }
 
 fn history_of(command: BoxedStrategy<Command>, len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
-    let advance_ms = prop_oneof![6 => Just(0_u64), 6 => 1..20_u64, 1 => 20..300_u64];
+    let advance_ms = prop_oneof![24 => Just(0_u64), 24 => 1..20_u64, 4 => 20..300_u64, 1 => Just(SEEN_PRECISION_MS)];
     // The smaller limit is shorter than the longest integer.
     let max_value_len = select(vec![MAX_VALUE_LEN, MAX_VALUE_LEN, MAX_VALUE_LEN / 2]);
     (vec((advance_ms, command), len), max_value_len).prop_map(|(commands, max_value_len)| {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A *probe* is a read that counts what each key offers. An *attempt* is the command in its non-blocking form. Only
-//! attempts take elements and reach the log, so a needless signal costs no more than a local read.
+//! attempts take elements, and a probe does not reach the log, so a needless signal costs no more than a local read.
 
 pub(crate) mod registry;
 mod sources;

@@ -5,6 +5,7 @@ mod faults;
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, wait_until};
 use skink_tests::{Cluster, RedisServer, Server, Watchdog, Wire};
+use std::time::Instant;
 
 /// With these options, a busy machine neither fails a request nor releases a waiter.
 const PATIENT: &[&str] = &["--request-timeout-ms", "60000", "--workers", "2", "--io-threads", "2"];
@@ -168,12 +169,12 @@ fn only_elements_cause_log_entries() {
         let count = || REPLICAS.iter().map(|replica| cluster.server(*replica).info("blocked_clients")).sum::<u64>();
         wait_until("the number of blocked clients", || count() == expected, || count().to_string());
     };
-    wire.exchange("XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATECONSUMER s g c", "+OK; :1");
+    wire.exchange("XGROUP CREATE s g 0 MKSTREAM", "+OK");
     cluster.assert_states_equal();
     let before = logged();
     let mut waiters: Vec<Wire> = REPLICAS.repeat(EACH as usize).into_iter().map(|it| cluster.wire(it)).collect();
     for waiter in &mut waiters {
-        waiter.exchange("BRPOP l 0.01; XREADGROUP GROUP g c BLOCK 1 STREAMS s >; BRPOP other l 0", "");
+        waiter.exchange("BRPOP l 0.01; XREAD BLOCK 1 STREAMS s $; BRPOP other l 0", "");
     }
     waiters.iter_mut().for_each(|waiter| waiter.exchange("", "*-1; *-1"));
     wait_for_blocked(3 * EACH);
@@ -190,6 +191,29 @@ fn only_elements_cause_log_entries() {
     let mut taken: Vec<u64> = waiters.iter_mut().map(|it| it.words().replace("*2 l ", "").parse().unwrap()).collect();
     taken.sort_unstable();
     assert!(taken.into_iter().eq(0..3 * EACH));
+}
+
+#[test]
+#[ignore = "slow: takes several seconds"]
+fn polling_consumer_is_seen_with_few_writes() {
+    let _watchdog = Watchdog::minutes(5, "polling_consumer_is_seen_with_few_writes");
+    let cluster = Cluster::start(&[SMALL, PATIENT].concat());
+    let (follower, started) = (cluster.follower(), Instant::now());
+    let mut wire = cluster.wire(follower);
+    wire.exchange("XGROUP CREATE s g 0 MKSTREAM; XADD s 1 f v; XREADGROUP GROUP g c STREAMS s >", "+OK; 1-0; *1");
+    let before = cluster.server(follower).info("ordered_commands");
+    let mut last_seen = Vec::new();
+    while last_seen.len() < 3 {
+        wire.exchange("XREADGROUP GROUP g c BLOCK 10 STREAMS s >; XINFO CONSUMERS s g", "*-1");
+        let report = wire.words();
+        let times = report.split_once("pending :1 idle :").and_then(|(_, times)| times.split_once(" inactive :"));
+        let (idle_ms, inactive_ms) = times.unwrap_or_else(|| panic!("{report}"));
+        last_seen.push(inactive_ms.parse::<u64>().unwrap() - idle_ms.parse::<u64>().unwrap());
+        last_seen.dedup();
+    }
+    // An update may have been repeated before this replica executed it.
+    let writes = cluster.server(follower).info("ordered_commands") - before;
+    assert!(writes <= started.elapsed().as_secs() + 2, "{writes} writes for {last_seen:?}");
 }
 
 #[test]

@@ -66,6 +66,24 @@ fn move_due_jobs(wire: &mut Wire) {
     assert_long_reply(&wire.words(), &expected);
 }
 
+/// Jobs that do not compress are due at once, and exceed one message. A smaller batch gets them out.
+fn move_long_jobs_in_steps(wire: &mut Wire) {
+    let mut job = vec![0; 4_000_000];
+    for _ in 0..17 {
+        rand::fill(&mut job[..]);
+        assert_eq!(wire.call(&[b"ZADD", b"delayed", b"0", &job]), b":1\r\n");
+    }
+    let all = MOVE_DUE_JOBS.replace("return due", "return #due");
+    send_script(wire, &all, &["0"]);
+    let refusal = wire.words();
+    assert!(refusal.contains("fewer keys or jobs at a time"), "{refusal}");
+    for moved in [":9", ":8"] {
+        send_script(wire, &all.replace("ARGV[1]", "ARGV[1], 'LIMIT', 0, 9"), &["0"]);
+        assert_eq!(wire.words(), moved);
+    }
+    wire.exchange("ZCOUNT delayed 0 0; DEL ready", ":0; :1");
+}
+
 /// Few commands pass all of the long jobs.
 fn search_in_transaction(wire: &mut Wire) {
     wire.exchange("MULTI", "+OK");
@@ -124,6 +142,7 @@ fn work_on_a_backlog_finishes() {
     }
     let mut wire = cluster.wire(cluster.follower());
     move_due_jobs(&mut wire);
+    move_long_jobs_in_steps(&mut wire);
     search_in_transaction(&mut wire);
     add_to_bloom_filter(&mut wire);
     clear_cache(&mut wire);

@@ -52,7 +52,8 @@ impl Limit {
         match self {
             Limit::Work | Limit::ChunkWork => format!(
                 "the command or transaction needs more than {max} units of work, so it had no effect; use shorter \
-                 values or ranges, or fewer keys, elements or commands at a time"
+                 values or ranges, or fewer keys, elements or commands at a time; to shrink a collection, repeat a \
+                 trim, pop, LMOVE or XACK of a few elements, or DEL its key"
             ),
             Limit::ReplyBytes => {
                 format!("the reply would have more than {max} bytes; ask for fewer keys or elements at a time")

@@ -11,8 +11,8 @@ use super::transaction::WORK_PER_CHANGE;
 use super::write_set::{Overlay, WriteSet};
 use super::{evaluate_part, evaluate_within};
 use crate::command::{
-    Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees, Outcome, Reply,
-    Transaction, View,
+    Action, Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Head, Limit, Message, OpenTrees, Outcome,
+    Reply, Stored, Transaction, Usage, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf};
@@ -149,7 +149,8 @@ impl Stepwise {
             return Ok(reply);
         }
         self.peak_work = self.peak_work.max(budget.spent(Limit::Work));
-        self.only_deletes = self.only_deletes && command.only_deletes();
+        self.only_deletes =
+            self.only_deletes && (command.only_deletes() || is_empty_poll(command, &reply, &effects, overlay)?);
         if self.budget.add(&budget).is_err() {
             self.log_records();
         }
@@ -213,4 +214,23 @@ impl Stepwise {
         self.writes.end_revision();
         Ok(Transaction { drafted, ..Transaction::guarded(guard, commands) }.into())
     }
+}
+
+/// Returns whether a consumer has read nothing, and has made no stream longer. Such a poll changes its consumer's time
+/// now and then, which must not make a script fail on a nearly full disk.
+fn is_empty_poll(command: &Command, reply: &Reply, effects: &[Effect], view: &dyn View) -> Result<bool, Fault> {
+    let is_poll = matches!(command.action, Action::Stream(_)) && command.action.describe().usage == Usage::Update;
+    if !is_poll || matches!(reply, Reply::PairMap(_)) {
+        return Ok(false);
+    }
+    let len = |stored: Stored<'_>| Head::of(stored).map(|head| head.data_len);
+    for effect in effects {
+        if let Effect::Put { key, value, .. } = effect
+            && key.space.is_database()
+            && view.stored(key.as_key())?.is_none_or(|old| len(Stored { value, ..old }) > len(old))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

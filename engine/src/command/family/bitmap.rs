@@ -9,6 +9,7 @@ use super::chunks::{len_of, read, read_all, string};
 use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::sizes::chunk_len;
 use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Stored, Usage};
 use crate::key::ValueType;
 use bytes::Bytes;
@@ -164,15 +165,24 @@ fn count(cx: &mut Evaluation<'_>, key: &[u8], range: BitRange) -> Evaluated<i64>
 fn find(cx: &mut Evaluation<'_>, key: &[u8], stored: Stored<'_>, bit: bool, range: BitRange) -> Evaluated<i64> {
     let Some(selection) = Selection::new(stored.value_len(), range) else { return Ok(-1) };
     cx.spend(Limit::Work, selection.offsets.len() as u64)?;
-    let bytes = read(cx, key, Some(stored), selection.offsets.clone())?;
     let without: u8 = if bit { 0 } else { 0xff };
-    // The first byte may have the bit only outside the range, so whole words are skipped from the second.
-    let skipped = bytes[1..].as_chunks::<8>().0.iter().take_while(|word| **word == [without; 8]).count();
-    let found = std::iter::once(0).chain(1 + 8 * skipped..bytes.len()).find_map(|index| {
-        let hits = (bytes[index] ^ without) & selection.mask(index);
-        (hits != 0).then(|| (selection.offsets.start + index) as i64 * 8 + i64::from(hits.leading_zeros()))
-    });
-    Ok(found.unwrap_or(if !bit && range.end.is_none() { stored.value_len() as i64 * 8 } else { -1 }))
+    let Range { mut start, end } = selection.offsets;
+    // Chunks must be loaded and copied, so they are read in growing parts.
+    let is_chunked = stored.value_type == ValueType::ChunkedString;
+    let mut part_len = if is_chunked { chunk_len(cx.context.max_value_len) } else { end };
+    while start < end {
+        let bytes = read(cx, key, Some(stored), start..end.min(start + part_len))?;
+        // The first byte may have the bit only outside the range, so whole words are skipped from the second.
+        let skipped = bytes[1..].as_chunks::<8>().0.iter().take_while(|word| **word == [without; 8]).count();
+        for index in std::iter::once(0).chain(1 + 8 * skipped..bytes.len()) {
+            let hits = (bytes[index] ^ without) & selection.mask(start + index - selection.offsets.start);
+            if hits != 0 {
+                return Ok((start + index) as i64 * 8 + i64::from(hits.leading_zeros()));
+            }
+        }
+        (start, part_len) = (start + part_len, 2 * part_len);
+    }
+    Ok(if !bit && range.end.is_none() { stored.value_len() as i64 * 8 } else { -1 })
 }
 
 fn combine(cx: &mut Evaluation<'_>, operator: BitOperator, destination: &Bytes, sources: &[Bytes]) -> Evaluated {

@@ -1,6 +1,7 @@
 //! Commands on lists. An entry's key is empty and its value is the element, so entries are found only by rank.
 
 use super::collection::{Indexes, reply_with};
+use super::portion::Portion;
 use crate::command::Since::{self, Always};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
@@ -32,7 +33,8 @@ pub enum ListCommand {
 pub enum ListOperation {
     /// Pushes the elements one by one. Replies with the new length.
     Push { side: Side, elements: Vec<Bytes>, only_if_exists: bool },
-    /// Removes an element and replies with it, or null. With a count, replies with an array, or a null array.
+    /// Removes an element and replies with it, or null. With a count, replies with an array, or a null array. It
+    /// may then remove fewer elements if they are long.
     Pop { side: Side, count: Option<u64> },
     /// Inserts an element beside the first `pivot`. Replies with the new length, or with -1 if the list has no pivot.
     Insert { side: Side, pivot: Bytes, element: Bytes },
@@ -207,7 +209,7 @@ impl ListOperation {
             }
             Self::Get { .. } if !list.exists() => Reply::Null,
             Self::Get { index } => rank_of(*index)?.map_or(Ok(Reply::Null), |rank| get(cx, list, rank))?,
-            Self::Range(indexes) => range(cx, list, indexes.ranks(len), Order::Ascending)?,
+            Self::Range(indexes) => range(cx, list, indexes.ranks(len))?,
             Self::Find { element, side, skip, count, max_len } => {
                 let found = find(cx, list, element, *side, skip.saturating_add(count.unwrap_or(1)), *max_len)?;
                 let mut indexes = found.into_iter().skip(*skip as usize).map(|rank| rank as i64);
@@ -230,7 +232,7 @@ pub(super) fn push(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, element
 }
 
 pub(super) fn pop(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, count: Option<u64>) -> Evaluated {
-    let (ranks, order) = side.outermost(list, count.unwrap_or(1));
+    let (mut ranks, order) = side.outermost(list, count.unwrap_or(1));
     let reply = match (list.exists(), count) {
         (false, None) => Reply::Null,
         (false, Some(_)) => Reply::NullArray,
@@ -243,7 +245,14 @@ pub(super) fn pop(cx: &mut Evaluation<'_>, list: &mut Tree, side: Side, count: O
             })?;
             reply
         }
-        (true, Some(_)) => range(cx, list, ranks.clone(), order)?,
+        (true, Some(_)) => {
+            let (mut elements, mut portion) = (Sequence::new(Form::Array), Portion::new(cx));
+            list.walk(cx, ranks, order, |cx, _, element| {
+                elements.push(cx, Item::Bytes(element)).map(|()| portion.take(element.len()))
+            })?;
+            (ranks, _) = side.outermost(list, elements.elements() as u64);
+            elements.into()
+        }
     };
     list.remove_ranks(cx, ranks).map(|()| reply)
 }
@@ -253,9 +262,11 @@ fn get(cx: &mut Evaluation<'_>, list: &mut Tree, rank: u64) -> Evaluated {
     reply_with(cx, element)
 }
 
-fn range(cx: &mut Evaluation<'_>, list: &mut Tree, ranks: Range<u64>, order: Order) -> Evaluated {
+fn range(cx: &mut Evaluation<'_>, list: &mut Tree, ranks: Range<u64>) -> Evaluated {
     let mut elements = Sequence::new(Form::Array);
-    list.walk(cx, ranks, order, |cx, _, element| elements.push(cx, Item::Bytes(element)).map(|()| Walk::On))?;
+    list.walk(cx, ranks, Order::Ascending, |cx, _, element| {
+        elements.push(cx, Item::Bytes(element)).map(|()| Walk::On)
+    })?;
     Ok(elements.into())
 }
 

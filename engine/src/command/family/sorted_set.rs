@@ -15,6 +15,7 @@ pub(super) use computed::Computed;
 pub(super) use stored::SortedSet;
 
 use super::collection::{Indexes, MemberScan, Sample};
+use super::portion::Portion;
 use super::set::SetOperator;
 use crate::command::Since::{self, Always, V7};
 use crate::command::description::Cost;
@@ -214,9 +215,10 @@ impl SortedSetCommand {
                 for key in keys {
                     let mut set = SortedSet::open(cx, key)?;
                     if set.len() > 0 {
-                        let header = count.map(|count| Item::Array(count.min(set.len()) as usize));
-                        let reply = Sequence::of(Form::Array, [Item::Bytes(key)].into_iter().chain(header));
-                        let reply = pop(cx, &mut set, *order, *count, reply)?;
+                        let popped = pop(cx, &mut set, *order, *count, listing(false))?;
+                        let header =
+                            [Item::Bytes(key)].into_iter().chain(count.map(|_| Item::Array(popped.elements())));
+                        let reply = Sequence::of(Form::Array, header.chain(popped.items())).into();
                         set.save(cx)?;
                         cx.notify_change(EventClass::SortedSet, pop_event(*order), key);
                         return Ok(reply);
@@ -325,7 +327,7 @@ impl SortedSetOperation {
                 set.remove_ranks(cx, ranks)?;
                 Reply::count(len - set.len())
             }
-            Self::Pop { order, count } => pop(cx, set, *order, *count, listing(count.is_some()))?,
+            Self::Pop { order, count } => pop(cx, set, *order, *count, listing(count.is_some()))?.into(),
             Self::Score(member) => set.score(cx, member)?.map_or(Reply::Null, Reply::Double),
             Self::Scores(members) => {
                 let mut scores = Sequence::new(Form::Array);
@@ -405,12 +407,22 @@ fn list(cx: &mut Evaluation<'_>, set: &mut SortedSet, ranks: Range<u64>, order: 
     Ok(found.into())
 }
 
-/// Moves members and their scores to a reply. With a count, each pair is an array, unless the form already pairs them.
-fn pop(cx: &mut Evaluation<'_>, set: &mut SortedSet, order: Order, count: Option<u64>, mut to: Sequence) -> Evaluated {
-    let ranks = Page { offset: 0, count: count.unwrap_or(1) }.of(0..set.len(), order);
+/// Moves members and their scores to a reply, or fewer if they are long. With a count, each pair is an array, unless
+/// the form already pairs them.
+fn pop(
+    cx: &mut Evaluation<'_>,
+    set: &mut SortedSet,
+    order: Order,
+    count: Option<u64>,
+    mut to: Sequence,
+) -> Evaluated<Sequence> {
+    let (len, mut portion, mut popped) = (set.len(), Portion::new(cx), 0);
+    let first = |count| Page { offset: 0, count }.of(0..len, order);
     let header = (count.is_some() && to.form() != Form::Pairs).then_some(Item::Array(2));
-    set.walk(cx, ranks.clone(), order, |cx, member, score| {
-        header.into_iter().chain([Item::Bytes(member), Item::Double(score)]).try_for_each(|it| to.push(cx, it)).map(on)
+    set.walk(cx, first(count.unwrap_or(1)), order, |cx, member, score| {
+        header.into_iter().chain([Item::Bytes(member), Item::Double(score)]).try_for_each(|it| to.push(cx, it))?;
+        popped += 1;
+        Ok(portion.take(member.len()))
     })?;
-    set.remove_ranks(cx, ranks).map(|()| to.into())
+    set.remove_ranks(cx, first(popped)).map(|()| to)
 }

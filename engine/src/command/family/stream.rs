@@ -20,15 +20,18 @@ mod info;
 
 pub use id::{Interval, StreamId};
 
-use crate::command::Since::{self, Always, V7};
+use crate::command::Since::{self, Always, V7, V8};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{CommandError, Description, Keys, Order, Reply, Usage};
 use bytes::Bytes;
-use entries::Stream;
+use entries::{Stream, whole};
 use serde::{Deserialize, Serialize};
+
+/// A poll that finds nothing updates its consumer's time only if that is at least this old. Each update is a write.
+pub const SEEN_PRECISION_MS: u64 = 2000;
 
 /// Arguments, or the text of an error in them that Redis reports only after it has found the stream or the group.
 pub type Deferred<T> = Result<T, String>;
@@ -42,7 +45,7 @@ pub enum StreamCommand {
     One { key: Bytes, operation: Box<StreamOperation> },
     /// Reads up to `count` entries after each key's id, or with a reader, those that are pending for it. `None` stands
     /// for the last id (`$`), or with a reader, asks for new entries (`>`). Replies with a [`Reply::PairMap`] from keys
-    /// to arrays of entries, or with a null array.
+    /// to arrays of entries, or with a null array. It may return fewer entries if they are long or many.
     Read { keys: Vec<Bytes>, after: Vec<Deferred<Option<StreamId>>>, count: u64, reader: Option<Box<Reader>> },
     /// Replies with an array of each stream's last id, which is `0-0` if it does not exist.
     LastIds { keys: Vec<Bytes> },
@@ -51,6 +54,9 @@ pub enum StreamCommand {
     Probe { keys: Vec<Bytes>, group: Bytes },
     /// Replies with the number of streams that have the group, but not the consumer.
     MissingConsumers { keys: Vec<Bytes>, group: Bytes, consumer: Bytes },
+    /// Notes that a consumer polls, in the streams that have it, unless it was seen within [`SEEN_PRECISION_MS`]. It
+    /// stands in for a read that finds nothing: [`Reply::Written`].
+    SeeConsumer { keys: Vec<Bytes>, group: Bytes, consumer: Bytes },
 }
 
 /// What [`StreamCommand::One`] does.
@@ -124,7 +130,7 @@ pub struct Trim {
     /// The entries that stay.
     pub keep: Keep,
     /// Makes it approximate: it removes at most this many, and either all entries or a multiple of [`Trim::STEP`].
-    /// It also removes the rest once that has [`Trim::STEP_BYTES`].
+    /// It also removes the rest once that has [`Trim::STEP_BYTES`], and stops early if the entries are very long.
     pub limit: Option<u64>,
 }
 
@@ -207,6 +213,7 @@ impl StreamCommand {
                 (Keys::Listed(keys), (Always, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
             }
             Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (V7, Usage::Read, Cost::SMALL)),
+            Self::SeeConsumer { keys, .. } => (Keys::Listed(keys), (V8, Usage::Write, Cost::SMALL)),
             Self::LastIds { keys } | Self::Probe { keys, .. } => {
                 (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL))
             }
@@ -228,6 +235,7 @@ impl StreamCommand {
             }
             Self::Probe { keys, group } => delivery::probe(cx, keys, group),
             Self::MissingConsumers { keys, group, consumer } => delivery::missing_consumers(cx, keys, group, consumer),
+            Self::SeeConsumer { keys, group, consumer } => delivery::see_consumer(cx, keys, group, consumer),
         }
     }
 }
@@ -275,7 +283,7 @@ impl StreamOperation {
             }
             Self::Length => Reply::count(stream.counters().len),
             Self::Range { count: 0, .. } if exists => Reply::NullArray,
-            Self::Range { ids, order, count } => stream.range(cx, *ids, *order, *count, drop)?.into(),
+            Self::Range { ids, order, count } => stream.range(cx, *ids, *order, *count, whole)?.into(),
             Self::Info(count) => info::stream(cx, stream, *checked(count)?)?,
             Self::Groups => info::groups(cx, stream, None)?,
             Self::CreateGroup { name, progress, .. } => {

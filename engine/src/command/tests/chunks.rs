@@ -160,6 +160,20 @@ fn longest_string_needs_no_more_work_than_a_plain_one() {
 }
 
 #[test]
+fn search_for_a_bit_reads_little_beyond_it() {
+    let mut session = session(ClusterVersion::V8, 0);
+    session.run(Put::new(PutMode::Upsert, "k", vec![0; MAX_LEN]));
+    for offset in [8 * MAX_LEN - 1, 8 * 3 * CHUNK_LEN, 8 * CHUNK_LEN - 1] {
+        session.run(BitmapCommand::Field { key: "k".into(), field: flip(offset) });
+        let find = BitmapCommand::Find { key: "k".into(), bit: true, range: BitRange::ALL }.into();
+        let mut budget = Budget::new(MAX_LEN);
+        let found = evaluate_part(&find, &session.state, session.context, &mut budget, None).unwrap().reply;
+        assert!(is_chunked(&session) && found == Reply::Integer(offset as i64), "{found:?}");
+        assert!(budget.spent(Limit::ChunkWork) < (offset / 4 + 4 * CHUNK_LEN) as u64, "{offset}");
+    }
+}
+
+#[test]
 fn chunked_hyperloglog_is_counted_and_changed() {
     let mut session = Session::new();
     session.context.max_value_len = 1 << 10;

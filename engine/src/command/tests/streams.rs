@@ -4,9 +4,13 @@ use super::Session;
 use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::evaluate_part;
 use crate::command::family::stream::{
-    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId, StreamOperation as Op, Trim,
+    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, SEEN_PRECISION_MS, StreamId,
+    StreamOperation as Op, Trim,
 };
-use crate::command::{CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand};
+use crate::command::{
+    ClusterVersion, CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand,
+};
+use crate::testing::state::MapState;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const LEN: u64 = 5_000;
@@ -29,7 +33,12 @@ fn read(consumer: Option<&'static str>, count: u64) -> StreamCommand {
 }
 
 fn with_entries(len: u64) -> Session {
-    let (mut session, progress) = (Session::new(), Ok(Progress { last_id: None, entries_read: None }));
+    with_entries_at(ClusterVersion::NEWEST, len)
+}
+
+fn with_entries_at(version: ClusterVersion, len: u64) -> Session {
+    let mut session = Session { state: MapState::at(version), ..Session::new() };
+    let progress = Ok(Progress { last_id: None, entries_read: None });
     (session.context.now_ms, session.context.max_value_len) = (NOW_MS, DEFAULT_MAX_VALUE_LEN);
     session.run(one(Op::CreateGroup { name: "group".into(), progress, creates_stream: true }));
     (0..len).for_each(|_| drop(session.run(add(None))));
@@ -52,6 +61,16 @@ fn work_follows_the_entries_touched() {
     assert_fits(&session, 100_000 / LEN, read(Some("busy"), LEN));
     session.run(read(Some("busy"), LEN - 2));
     session.run(read(Some("other"), 1));
+    // A portion has at most 32,768 entries. This leaves room for deeper trees.
+    let StreamCommand::Read { keys, reader, count, .. } = read(Some("busy"), LEN) else { unreachable!() };
+    session.context.now_ms += 1;
+    assert_fits(
+        &session,
+        45_000 / LEN,
+        StreamCommand::Read { keys, after: vec![Ok(Some(StreamId::ZERO))], count, reader },
+    );
+    let claim = Claim { consumer: "other".into(), ..Claim::default() };
+    assert_fits(&session, 45_000 / LEN, on_group(GroupOp::AutoClaim { claim, start: StreamId::ZERO, count: LEN }));
     assert_fits(&session, 1_000_000 / LEN, on_group(GroupOp::Destroy));
     assert_fits(&session, 1_000_000 / LEN, on_group(GroupOp::DeleteConsumer("busy".into())));
     let middle = StreamId { ms: NOW_MS, sequence: LEN / 2 };
@@ -89,16 +108,37 @@ fn probe_counts_what_the_read_would_return() {
 }
 
 #[test]
-fn empty_poll_changes_the_state_only_to_create_its_consumer() {
+fn empty_poll_changes_the_state_only_to_create_its_consumer_or_after_an_interval() {
     let claim = Claim { consumer: "consumer".into(), ..Claim::default() };
-    let auto_claim = on_group(GroupOp::AutoClaim { claim, start: StreamId::ZERO, count: 1 });
-    for poll in [read(Some("consumer"), 1), auto_claim] {
-        let mut session = with_entries(0);
-        for is_first in [true, false] {
-            let before = session.state.entries().clone();
-            session.context.now_ms += 1;
-            session.run(poll.clone());
-            assert_eq!(*session.state.entries() != before, is_first, "{poll:?}");
+    let polls = [
+        read(Some("consumer"), 1),
+        on_group(GroupOp::Claim(Ok((claim.clone(), vec![StreamId::ZERO], StreamId::ZERO)))),
+        on_group(GroupOp::AutoClaim { claim, start: StreamId::ZERO, count: 1 }),
+    ];
+    for version in [ClusterVersion::V7, ClusterVersion::V8] {
+        for poll in &polls {
+            let (mut session, is_refreshed) = (with_entries_at(version, 0), version >= ClusterVersion::V8);
+            for (elapsed_ms, is_changed) in [(1, true), (SEEN_PRECISION_MS - 1, false), (1, is_refreshed), (1, false)] {
+                let before = session.state.entries().clone();
+                session.context.now_ms += elapsed_ms;
+                session.run(poll.clone());
+                assert_eq!(*session.state.entries() != before, is_changed, "{poll:?} at {version}");
+            }
         }
     }
+}
+
+#[test]
+fn seeing_a_consumer_neither_creates_it_nor_delivers() {
+    let keys = vec!["key".into(), "missing".into(), "key".into()];
+    let see = StreamCommand::SeeConsumer { keys, group: "group".into(), consumer: "consumer".into() };
+    let mut session = with_entries(1);
+    session.run(see.clone());
+    assert_eq!(session.run(on_group(GroupOp::CreateConsumer("consumer".into()))), Reply::Integer(1));
+    session.context.now_ms += SEEN_PRECISION_MS;
+    session.run(see);
+    let Reply::Array(consumers) = session.run(on_group(GroupOp::Consumers)) else { unreachable!() };
+    let [Reply::Map(fields)] = &consumers[..] else { panic!("{consumers:?}") };
+    let pending_idle_and_inactive = Vec::from_iter(fields[1..].iter().map(|(_, value)| value.clone()));
+    assert_eq!(pending_idle_and_inactive, [0, 0, -1].map(Reply::Integer));
 }

@@ -71,7 +71,8 @@ impl Execution<'_> {
             }
             Op::Pop { side, count: None } => pop(&mut list, *side).map_or(Reply::Null, Reply::Bytes),
             Op::Pop { side, count: Some(count) } => {
-                strings(Form::Array, &Vec::from_iter((0..*count).map_while(|_| pop(&mut list, *side)))).into()
+                strings(Form::Array, &self.portion().of((0..*count).map_while(|_| pop(&mut list, *side)), Bytes::len))
+                    .into()
             }
             Op::Insert { side, pivot, element } => {
                 let Some(at) = list.iter().position(|other| other == pivot) else { return Ok(Reply::Integer(-1)) };

@@ -2,7 +2,7 @@
 
 use super::collection::{choose, scan, slice, strings};
 use super::set::Set;
-use super::{Checked, Execution, fail};
+use super::{Checked, Execution, Portion, fail};
 use crate::command::family::collection::Indexes;
 use crate::command::family::set::SetOperator;
 use crate::command::family::sorted_set::{
@@ -79,9 +79,10 @@ fn sequence(all: &[(Bytes, f64)], with_scores: bool) -> Sequence {
     }
 }
 
-fn pop(set: &mut Scores, order: Order, count: Option<u64>) -> Vec<(Bytes, f64)> {
+fn pop(set: &mut Scores, order: Order, count: Option<u64>, mut portion: Portion) -> Vec<(Bytes, f64)> {
     let first = listed(set, order).into_iter().take(count.unwrap_or(1) as usize);
-    first.filter_map(|(member, _)| set.remove_entry(&member)).collect()
+    let first = portion.of(first, |(member, _)| member.len());
+    first.into_iter().filter_map(|(member, _)| set.remove_entry(&member)).collect()
 }
 
 /// Sets a score, and returns whether the rule allows that.
@@ -114,7 +115,7 @@ impl Execution<'_> {
             }
             SortedSetCommand::PopFirst { keys, order, count } => {
                 let Some(key) = keys.iter().find(|key| self.get(key).is_some()) else { return Ok(Reply::NullArray) };
-                let popped = pop(&mut self.scores(key)?, *order, *count);
+                let popped = pop(&mut self.scores(key)?, *order, *count, self.portion());
                 self.one_sorted_set(key, &Op::Pop { order: *order, count: *count })?;
                 let array = |len| count.map(|_| Item::Array(len)).into_iter();
                 let pairs = array(popped.len()).chain(popped.iter().flat_map(|it| array(2).chain(pair(it))));
@@ -191,7 +192,7 @@ impl Execution<'_> {
             }
             Op::Pop { order, count } => {
                 let form = if count.is_some() { Form::Pairs } else { Form::Array };
-                Sequence::of(form, pop(&mut set, *order, *count).iter().flat_map(pair)).into()
+                Sequence::of(form, pop(&mut set, *order, *count, self.portion()).iter().flat_map(pair)).into()
             }
             Op::Score(member) => set.get(member).copied().map_or(Reply::Null, Reply::Double),
             Op::Scores(all) => {

@@ -1,11 +1,11 @@
 //! The model's streams. A command works on copies, which are stored if it succeeds and they differ.
 
-use super::{Checked, Execution, fail};
+use super::{Checked, Execution, Portion, fail};
 use crate::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
     StreamOperation as Op, Trim,
 };
-use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
+use crate::command::{ClusterVersion, CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -51,12 +51,21 @@ pub(super) fn names(command: &StreamCommand) -> Vec<&Bytes> {
         StreamCommand::Read { keys, .. }
         | StreamCommand::LastIds { keys }
         | StreamCommand::Probe { keys, .. }
-        | StreamCommand::MissingConsumers { keys, .. } => keys.iter().collect(),
+        | StreamCommand::MissingConsumers { keys, .. }
+        | StreamCommand::SeeConsumer { keys, .. } => keys.iter().collect(),
     }
 }
 
 fn valid<T>(arguments: &Deferred<T>) -> Checked<&T> {
     arguments.as_ref().or_else(fail)
+}
+
+/// What a command's outcome depends on besides the streams.
+#[derive(Clone, Copy)]
+struct Setting {
+    context: Context,
+    version: ClusterVersion,
+    portion: Portion,
 }
 
 fn text(id: Id) -> Reply {
@@ -95,21 +104,22 @@ impl Execution<'_> {
     pub(super) fn streams(&mut self, command: &StreamCommand) -> Checked {
         let load = |key: &Bytes| self.load::<Stream>(key, ValueType::Stream);
         let mut copies = BTreeMap::new();
+        let setting = Setting { context: self.context, version: self.model.settings.version, portion: self.portion() };
         let reply = match command {
-            StreamCommand::One { key, operation } => copies.entry(key).or_insert(load(key)?).execute(
-                key,
-                self.get(key).is_some(),
-                operation,
-                self.context,
-            )?,
+            StreamCommand::One { key, operation } => {
+                copies.entry(key).or_insert(load(key)?).execute(key, self.get(key).is_some(), operation, setting)?
+            }
             StreamCommand::Read { keys, after, count, reader } => {
-                let mut found = Vec::new();
+                let (mut found, mut portion) = (Vec::new(), setting.portion);
                 for (key, after) in keys.iter().zip(after) {
                     let stream = copies.entry(key).or_insert(load(key)?);
                     let ids = match reader {
-                        None => stream.after(valid(after)?.unwrap_or(stream.last), *count),
+                        None => {
+                            let ids = stream.after(valid(after)?.unwrap_or(stream.last), *count);
+                            ids.filter(|_| !portion.is_full()).map(|ids| portion.of(ids, |id| stream.size(id)))
+                        }
                         Some(reader) if stream.groups.contains_key(&reader.group) => {
-                            stream.deliver(reader, *valid(after)?, *count, self.context.now_ms)
+                            stream.deliver(reader, *valid(after)?, *count, setting, &mut portion)
                         }
                         Some(reader) => return no_group(NO_GROUP_TO_READ, key, &reader.group),
                     };
@@ -124,6 +134,15 @@ impl Execution<'_> {
                 let streams = keys.iter().map(load).collect::<Checked<Vec<_>>>()?;
                 let groups = streams.iter().filter_map(|stream| stream.groups.get(group));
                 len(groups.filter(|group| !group.consumers.contains_key(consumer)))
+            }
+            StreamCommand::SeeConsumer { keys, group, consumer } => {
+                for key in keys {
+                    let group = copies.entry(key).or_insert(load(key)?).groups.get_mut(group);
+                    if let Some(group) = group.filter(|group| group.consumers.contains_key(consumer)) {
+                        group.register(consumer, setting);
+                    }
+                }
+                Reply::Written(self.context.revision)
             }
             StreamCommand::Probe { keys, group } => {
                 let counts = keys.iter().map(|key| {
@@ -143,16 +162,17 @@ impl Execution<'_> {
 }
 
 impl Stream {
-    fn execute(&mut self, key: &Bytes, exists: bool, operation: &Op, context: Context) -> Checked {
+    fn execute(&mut self, key: &Bytes, exists: bool, operation: &Op, setting: Setting) -> Checked {
+        let context = setting.context;
         Ok(match operation {
             Op::Add { only_if_exists: true, .. } if !exists => Reply::Null,
             Op::Add { id, fields, trim, .. } => {
                 (self.last, self.added) = (self.new_id(*id, context.now_ms)?, self.added + 1);
                 self.entries.insert(self.last, fields.iter().cloned().flat_map(<[Bytes; 2]>::from).collect());
-                trim.iter().for_each(|trim| drop(self.trim(*trim, Some(self.last))));
+                trim.iter().for_each(|trim| drop(self.trim(*trim, Some(self.last), setting.portion)));
                 text(self.last)
             }
-            Op::Trim(trim) => self.trim(*trim, None),
+            Op::Trim(trim) => self.trim(*trim, None, setting.portion),
             Op::Delete(_) if !exists => Reply::Integer(0),
             Op::Delete(ids) => {
                 let deleted = valid(ids)?.iter().filter(|id| self.entries.remove(id).is_some());
@@ -185,14 +205,14 @@ impl Stream {
             Op::CreateGroup { creates_stream: false, .. } if !exists => fail(KEY_REQUIRED)?,
             Op::CreateGroup { name, progress, .. } => {
                 let mut group = ConsumerGroup::default();
-                let reply = group.execute(self, &GroupOp::SetId(progress.clone()), context);
+                let reply = group.execute(self, &GroupOp::SetId(progress.clone()), setting);
                 reply.and_then(|it| {
                     self.groups.insert(name.clone(), group).map_or(Ok(it), |_| Err(CommandError::GroupExists))
                 })?
             }
             Op::Group { name, operation } => match (self.groups.remove(name), operation) {
                 (Some(mut group), _) => {
-                    let reply = group.execute(self, operation, context)?;
+                    let reply = group.execute(self, operation, setting)?;
                     self.groups.extend((*operation != GroupOp::Destroy).then_some((name.clone(), group)));
                     reply
                 }
@@ -225,7 +245,7 @@ impl Stream {
         }
     }
 
-    fn trim(&mut self, trim: Trim, added: Option<Id>) -> Reply {
+    fn trim(&mut self, trim: Trim, added: Option<Id>, portion: Portion) -> Reply {
         let mut ids: Vec<_> = self.entries.keys().copied().collect();
         match trim.keep {
             Keep::Newest(count) => ids.truncate(ids.len().saturating_sub(count as usize)),
@@ -235,15 +255,27 @@ impl Stream {
         if trim.limit.is_some() && ids.len() < self.entries.len() {
             let rest = ids.split_off(ids.len() / 100 * 100);
             let guess = |id: Id| 11 + self.entries[&id].iter().map(|string| string.len() + 1).sum::<usize>();
-            let size = |id: &Id| {
-                10 + postcard::to_stdvec(self.entries[id].as_chunks::<2>().0).expect("it is plain data").len()
-            };
+            let size = |id: &Id| 10 + self.size(id);
             let is_measured = added.is_none_or(|id| rest.len() % 16 == 1 || rest.len() * guess(id) >= 4096);
             if is_measured && rest.iter().map(size).sum::<usize>() >= 4096 {
                 ids.extend(rest);
             }
         }
+        if trim.limit.is_some() && (ids.len() < self.entries.len() || !self.groups.is_empty()) {
+            ids = Portion(portion.0.saturating_mul(6)).of(ids, |id| self.size(id));
+        }
         len(ids.iter().filter_map(|id| self.entries.remove(id)))
+    }
+
+    /// Returns the bytes of an entry, or 0 if there is none.
+    fn size(&self, id: &Id) -> usize {
+        let encode = |fields: &Vec<Bytes>| postcard::to_stdvec(fields.as_chunks::<2>().0).expect("it is plain data");
+        self.entries.get(id).map_or(0, |fields| encode(fields).len())
+    }
+
+    /// Returns the bytes that an entry counts in a consumer's portion.
+    fn delivered_size(&self, id: &Id, consumer: &[u8]) -> usize {
+        self.size(id) + consumer.len() + 992
     }
 
     /// Returns up to `count` of the higher ids, if there are any.
@@ -274,14 +306,23 @@ impl Stream {
         }
     }
 
-    fn deliver(&mut self, reader: &Reader, after: Option<Id>, count: u64, at_ms: u64) -> Option<Vec<Id>> {
-        self.groups.get_mut(&reader.group)?.register(&reader.consumer, at_ms);
+    fn deliver(
+        &mut self,
+        reader: &Reader,
+        after: Option<Id>,
+        count: u64,
+        setting: Setting,
+        portion: &mut Portion,
+    ) -> Option<Vec<Id>> {
+        let at_ms = setting.context.now_ms;
+        self.groups.get_mut(&reader.group)?.register(&reader.consumer, setting);
         let group = &self.groups[&reader.group];
         let own = || group.owned(Some(&reader.consumer)).map(|(id, _)| *id);
         let ids: Vec<Id> = match after {
             Some(after) => own().filter(|id| *id > after).take(count as usize).collect(),
-            None => self.after(group.last, count)?,
+            None => self.after(group.last, count).filter(|_| !portion.is_full())?,
         };
+        let ids = portion.of(ids, |id| self.delivered_size(id, &reader.consumer));
         let mut group = self.groups.remove(&reader.group)?;
         group.see(&reader.consumer, at_ms, after.is_none() && reader.acknowledges && !ids.is_empty());
         for &id in ids.iter().filter(|id| self.entries.contains_key(id)) {
@@ -352,8 +393,8 @@ impl ConsumerGroup {
         self.consumers.insert(name.clone(), Consumer { seen_ms, active_ms });
     }
 
-    fn register(&mut self, name: &Bytes, now_ms: u64) {
-        if !self.consumers.contains_key(name) {
+    fn register(&mut self, name: &Bytes, Setting { context: Context { now_ms, .. }, version, .. }: Setting) {
+        if self.consumers.get(name).is_none_or(|it| version >= ClusterVersion::V8 && now_ms >= it.seen_ms + 2000) {
             self.see(name, now_ms, false);
         }
     }
@@ -362,7 +403,8 @@ impl ConsumerGroup {
         self.pending.iter().filter(move |(_, it)| owner.is_none_or(|owner| it.owner == owner))
     }
 
-    fn execute(&mut self, stream: &Stream, operation: &GroupOp, Context { revision, now_ms, .. }: Context) -> Checked {
+    fn execute(&mut self, stream: &Stream, operation: &GroupOp, setting: Setting) -> Checked {
+        let Setting { context: Context { revision, now_ms, .. }, mut portion, .. } = setting;
         Ok(match operation {
             GroupOp::SetId(progress) => {
                 (self.last, self.read) =
@@ -381,17 +423,27 @@ impl ConsumerGroup {
             GroupOp::Claim(arguments) => {
                 let (claim, ids, last) = valid(arguments)?;
                 self.last = self.last.max(*last);
-                self.register(&claim.consumer, now_ms);
-                packed(ids.iter().filter_map(|id| self.claim(stream, claim, *id, now_ms)), u64::MAX)
+                self.register(&claim.consumer, setting);
+                let mut claimed = Vec::new();
+                for id in ids {
+                    if !portion.is_full()
+                        && let Some(reply) = self.claim(stream, claim, *id, now_ms)
+                    {
+                        claimed.push(reply);
+                        portion.of((!claim.only_ids).then_some(*id), |id| stream.size(id));
+                    }
+                }
+                packed(claimed, u64::MAX)
             }
             &GroupOp::AutoClaim { ref claim, start, count } => {
-                self.register(&claim.consumer, now_ms);
+                self.register(&claim.consumer, setting);
                 let (mut next, mut claimed, mut dropped) = (Id::ZERO, Vec::new(), Vec::new());
                 for (examined, id) in (0..).zip(Vec::from_iter(self.pending.range(start..).map(|(id, _)| *id))) {
-                    if examined / 10 == count || (claimed.len() + dropped.len()) as u64 == count {
+                    if examined / 10 == count || (claimed.len() + dropped.len()) as u64 == count || portion.is_full() {
                         next = id;
                         break;
                     }
+                    portion.of([id], |id| stream.delivered_size(id, &claim.consumer));
                     claimed.extend(self.claim(stream, claim, id, now_ms));
                     dropped.extend((!self.pending.contains_key(&id)).then(|| text(id)));
                 }

@@ -49,6 +49,13 @@ pub(super) fn missing_consumers(command: &Command) -> Option<Command> {
     Some(Command::new(command.database, StreamCommand::MissingConsumers { keys, group, consumer }))
 }
 
+/// For an `XREADGROUP`, returns the write that notes its consumer's poll.
+pub(super) fn see_consumer(command: &Command) -> Option<Command> {
+    let Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) = &command.action else { return None };
+    let (keys, group, consumer) = (keys.clone(), reader.group.clone(), reader.consumer.clone());
+    Some(Command::new(command.database, StreamCommand::SeeConsumer { keys, group, consumer }))
+}
+
 /// Splits the reply to a probe into one for each source, unless it has failed as a whole.
 pub(super) fn split(reply: Reply) -> Vec<Reply> {
     if let Reply::Transaction(replies) | Reply::Array(replies) = reply { replies } else { vec![reply] }

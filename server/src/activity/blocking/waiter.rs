@@ -106,6 +106,11 @@ impl Waiter {
         self.seen != Seen::Nothing
     }
 
+    /// For an `XREADGROUP`, returns the write that keeps its consumer from looking idle if it makes no attempt.
+    pub(crate) fn see_consumer(&self) -> Option<Command> {
+        sources::see_consumer(&self.command)
+    }
+
     /// Returns the next step, or `None` to sleep until `waker` is woken or there is another event. `read` evaluates a
     /// probe on the local state, if it can.
     pub(crate) fn advance(

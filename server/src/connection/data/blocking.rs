@@ -13,10 +13,13 @@ use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::backlog::{Backlog, ReadAhead};
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::net::socket::Socket;
+use crate::proxy::Mailbox;
 use crate::redis::Sources;
 use skink_engine::command::Command;
+use skink_replication::batch::admission::Basis;
 use std::io;
 use std::pin::Pin;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 use tokio::time::Sleep;
 
@@ -113,6 +116,33 @@ impl Blocking {
             }
         }
         Some(step)
+    }
+}
+
+/// Updates the time of a consumer whose `XREADGROUP` waits without an attempt. A connection has one update in flight.
+#[derive(Default)]
+pub(crate) struct ConsumerUpdates {
+    /// The proxy holds it until the update has ended.
+    in_flight: Weak<Mailbox>,
+}
+
+impl ConsumerUpdates {
+    /// Submits the update if the local state shows that it is due. It takes nothing, so the client neither waits for it
+    /// nor learns of a failure, such as a full disk or an election. The next poll then tries again.
+    pub(crate) fn submit_if_due(&mut self, context: &ThreadContext, waiter: &Waiter) {
+        let Some(command) = waiter.see_consumer().filter(|_| self.in_flight.strong_count() == 0) else { return };
+        let (replica, size) = (&context.server.replica, command.size());
+        let is_due = || replica.engine().store().measure_write(&command, replica.read_time().now_ms) > Some(0);
+        if replica.engine().check_version(&command).is_err() || size > replica.max_batch_len() || !is_due() {
+            return;
+        }
+        let (demand, growth) = replica.admission().estimate(&command, size);
+        if let Ok(reservation) = replica.reserve(demand, Basis::Estimated, growth) {
+            let mailbox = Rc::default();
+            context.proxy.submit(command, true, size, size, &mailbox);
+            context.proxy.reserve_last(reservation);
+            self.in_flight = Rc::downgrade(&mailbox);
+        }
     }
 }
 

@@ -7,8 +7,10 @@ use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId,
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::collection::reply_with;
+use crate::command::family::portion::Portion;
 use crate::command::{Form, Item, Order, Reply, Sequence, Walk};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 /// A scan examines this many pending entries for each one that it may claim.
@@ -23,6 +25,7 @@ pub(super) fn read(
 ) -> Evaluated {
     // A key may be named twice, and the second read must see what the first has changed.
     let (mut streams, mut found) = (BTreeMap::new(), Vec::new());
+    let mut portion = reader.map_or_else(|| Portion::new(cx), |it| Portion::of_consumer(cx, &it.consumer));
     for (key, after) in keys.iter().zip(after) {
         let stream = match streams.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -31,13 +34,14 @@ pub(super) fn read(
         let entries = if let Some(reader) = reader {
             let mut group = open_for_read(cx, stream, key, &reader.group)?;
             match *checked(after)? {
-                Some(id) => Some(reader.read_pending(cx, &mut group, id, count)?),
-                None => reader.read_new(cx, &mut group, count)?,
+                Some(id) => Some(reader.read_pending(cx, &mut group, id, count, &mut portion)?),
+                None => reader.read_new(cx, &mut group, count, &mut portion)?,
             }
         } else if let Some(id) = *checked(after)?
+            && !portion.is_full()
             && stream.has_entries_after(cx, id)?
         {
-            Some(stream.range(cx, Interval::after(id), Order::Ascending, count, drop)?)
+            Some(stream.range(cx, Interval::after(id), Order::Ascending, count, |_, len| portion.take(len))?)
         } else {
             None
         };
@@ -70,6 +74,17 @@ pub(super) fn missing_consumers(cx: &mut Evaluation<'_>, keys: &[Bytes], group: 
     Ok(Reply::count(count))
 }
 
+pub(super) fn see_consumer(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8], consumer: &[u8]) -> Evaluated {
+    for key in BTreeSet::from_iter(keys) {
+        let mut stream = Stream::open(cx, key)?;
+        if let Some(mut group) = ConsumerGroup::open(cx, &mut stream, group)? {
+            group.refresh_consumer(cx, consumer)?;
+        }
+        stream.save(cx)?;
+    }
+    Ok(Reply::Written(cx.context.revision))
+}
+
 pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Evaluated {
     let mut counts = Vec::new();
     for key in keys {
@@ -87,16 +102,18 @@ impl Reader {
         cx: &mut Evaluation<'_>,
         group: &mut ConsumerGroup<'_>,
         count: u64,
+        portion: &mut Portion,
     ) -> Evaluated<Option<Sequence>> {
         let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
-        if !group.stream.has_entries_after(cx, last_id)? {
+        if portion.is_full() || !group.stream.has_entries_after(cx, last_id)? {
             group.register_consumer(cx, &self.consumer)?;
             return Ok(None);
         }
         let (positions, mut pending) = (group.stream.positions(cx)?, Vec::new());
-        let entries = group.stream.range(cx, Interval::after(last_id), Order::Ascending, count, |id| {
+        let entries = group.stream.range(cx, Interval::after(last_id), Order::Ascending, count, |id, len| {
             (last_id, entries_read) = (id, positions.after_read(last_id, id, entries_read));
             pending.extend(self.acknowledges.then_some(id));
+            portion.take(len)
         })?;
         group.set_progress(cx, Progress { last_id: Some(last_id), entries_read })?;
         let activity = if pending.is_empty() { Activity::Attempt } else { Activity::Delivery };
@@ -105,13 +122,16 @@ impl Reader {
         Ok(Some(entries))
     }
 
+    /// Returns at least one entry even if the portion is full, because none would tell the client that it has read all.
     fn read_pending(
         &self,
         cx: &mut Evaluation<'_>,
         group: &mut ConsumerGroup<'_>,
         after: StreamId,
         count: u64,
+        portion: &mut Portion,
     ) -> Evaluated<Sequence> {
+        let count = count.min(portion.max_elements());
         let (consumer, mut pending) = (group.see_consumer(cx, &self.consumer, Activity::Attempt)?, Vec::new());
         group.walk_pending(cx, Some(consumer), Interval::after(after), |_, id, (_, deliveries)| {
             pending.push((id, super::add(deliveries.count, 1)));
@@ -120,8 +140,12 @@ impl Reader {
         let mut entries = Sequence::new(Form::Array);
         for (id, count) in pending.into_iter().take(count as usize) {
             entries.push(cx, Item::Array(2))?;
-            if group.stream.push_entry(cx, &mut entries, id)? {
+            let len = group.stream.push_entry(cx, &mut entries, id)?;
+            if len.is_some() {
                 group.assign(cx, id, (&self.consumer, consumer), Deliveries { count, ..Deliveries::first(cx) })?;
+            }
+            if portion.take(len.unwrap_or(0)) == Walk::Stop {
+                break;
             }
         }
         Ok(entries)
@@ -139,8 +163,18 @@ impl Claim {
         let last_id = Some(last_id.max(group.last_id()));
         group.set_progress(cx, Progress { last_id, entries_read: group.entries_read() })?;
         group.register_consumer(cx, &self.consumer)?;
-        let mut claimed = Sequence::new(Form::Array);
-        ids.iter().try_each(|id| self.attempt(cx, group, *id, &mut claimed).map(drop))?;
+        // Only the entries in the reply count. A client that asks for ids does not expect to repeat the command.
+        let (mut claimed, mut portion) = (Sequence::new(Form::Array), Portion::new(cx));
+        ids.iter().try_each(|id| {
+            if portion.is_full() {
+                return Ok(());
+            }
+            let Some(len) = group.stream.entry_len(cx, *id)? else { return group.acknowledge(cx, *id).map(drop) };
+            if self.attempt(cx, group, *id, &mut claimed)? && !self.only_ids {
+                portion.take(len);
+            }
+            Ok(())
+        })?;
         Ok(claimed.into())
     }
 
@@ -155,21 +189,28 @@ impl Claim {
         let (mut claimed, mut dropped) = (Sequence::new(Form::Array), Sequence::new(Form::Array));
         let (path, mut rest) = (group.pending_ids(None), Interval { first, ..Interval::ALL });
         let mut attempts = 0..count.saturating_mul(ATTEMPTS_PER_CLAIM);
+        let mut portion = Portion::of_consumer(cx, &self.consumer);
         let next = loop {
             let Some(rank) = path.ranks_of(cx, &mut group.stream.tree, rest)?.next() else { break StreamId::ZERO };
             let id = path.id_at(cx, &mut group.stream.tree, rank)?;
-            if attempts.next().is_none() || (claimed.elements() + dropped.elements()) as u64 == count {
+            let found = (claimed.elements() + dropped.elements()) as u64;
+            if attempts.next().is_none() || found == count || portion.is_full() {
                 break id;
             }
-            if self.attempt(cx, group, id, &mut claimed)? {
+            let len = group.stream.entry_len(cx, id)?;
+            if len.is_some() {
+                self.attempt(cx, group, id, &mut claimed)?;
+            } else if group.acknowledge(cx, id)? {
                 id.push_to(cx, &mut dropped)?;
             }
+            // Even an entry that is not claimed has been loaded.
+            portion.take(len.unwrap_or(0));
             rest = Interval::after(id);
         };
         Ok(Reply::Array(vec![next.into(), claimed.into(), dropped.into()]))
     }
 
-    /// Claims an entry if it qualifies. Returns whether it was dropped instead.
+    /// Claims an entry of the stream if it qualifies, and returns whether it does.
     fn attempt(
         &self,
         cx: &mut Evaluation<'_>,
@@ -177,9 +218,6 @@ impl Claim {
         id: StreamId,
         claimed: &mut Sequence,
     ) -> Evaluated<bool> {
-        if !group.stream.contains(cx, id)? {
-            return group.acknowledge(cx, id);
-        }
         let old = match group.pending(cx, id)? {
             Some((_, old)) if old.idle_ms(cx) >= self.min_idle_ms => old,
             None if self.is_forced => Deliveries::first(cx),
@@ -202,6 +240,6 @@ impl Claim {
             claimed.push(cx, Item::Array(2))?;
             group.stream.push_entry(cx, claimed, id)?;
         }
-        Ok(false)
+        Ok(true)
     }
 }

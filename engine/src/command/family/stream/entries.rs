@@ -4,6 +4,7 @@ use super::id::Path;
 use super::{Interval, Keep, NewId, StreamId, Trim, fail};
 use crate::command::encoding::varint;
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::family::portion::Portion;
 use crate::command::tree::Tree;
 use crate::command::{EventClass, Form, Item, Order, Sequence, Walk};
 use crate::key::ValueType;
@@ -80,8 +81,9 @@ impl Stream {
         rank.map_or(Ok(StreamId::ZERO), |rank| Path::entries().id_at(cx, &mut self.tree, rank))
     }
 
-    pub(super) fn contains(&mut self, cx: &mut Evaluation<'_>, id: StreamId) -> Evaluated<bool> {
-        Ok(self.tree.get(cx, &Path::entries().id(id))?.is_some())
+    /// Returns the bytes of an entry, if it exists.
+    pub(super) fn entry_len(&mut self, cx: &mut Evaluation<'_>, id: StreamId) -> Evaluated<Option<usize>> {
+        Ok(self.tree.get(cx, &Path::entries().id(id))?.map(<[u8]>::len))
     }
 
     pub(super) fn has_entries_after(&mut self, cx: &mut Evaluation<'_>, id: StreamId) -> Evaluated<bool> {
@@ -129,12 +131,27 @@ impl Stream {
             }
             _ => excess,
         };
+        let count = if limit.is_some() { self.portion_to_trim(cx, count)? } else { count };
         self.tree.remove_ranks(cx, start..start + count)?;
         self.counters.len -= count;
         if count > 0 {
             self.notify(cx, "xtrim");
         }
         Ok(count)
+    }
+
+    /// Returns how many of the `count` oldest entries an approximate trim removes.
+    fn portion_to_trim(&mut self, cx: &mut Evaluation<'_>, count: u64) -> Evaluated<u64> {
+        let (start, mut portion, mut taken) = (self.ranks().start, Portion::of_trim(cx), 0);
+        // Clearing a whole tree reads none of it.
+        if count <= 1 || count == self.tree.len() || portion.holds(count, self.tree.data_len()) {
+            return Ok(count);
+        }
+        self.tree.walk(cx, start..start + count, Order::Ascending, |_, _, value| {
+            taken += 1;
+            Ok(portion.take(value.len()))
+        })?;
+        Ok(taken)
     }
 
     /// Returns whether these entries are found to have [`Trim::STEP_BYTES`]. Measuring them reads the other end of the
@@ -189,14 +206,14 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns up to `count` entries, and calls `visit` with the id of each.
+    /// Returns up to `count` entries, and calls `visit` with the id and the bytes of each. That may end the range.
     pub(super) fn range(
         &mut self,
         cx: &mut Evaluation<'_>,
         ids: Interval,
         order: Order,
         count: u64,
-        mut visit: impl FnMut(StreamId),
+        mut visit: impl FnMut(StreamId, usize) -> Walk,
     ) -> Evaluated<Sequence> {
         let (path, mut reply) = (Path::entries(), Sequence::new(Form::Array));
         let Range { start, end } = path.ranks_of(cx, &mut self.tree, ids)?;
@@ -204,9 +221,8 @@ impl Stream {
         let ranks = if order == Order::Ascending { start..start + count } else { end - count..end };
         self.walk(cx, ranks, order, |cx, key, value| {
             let Some(id) = path.id_in(key) else { return Ok(None) };
-            visit(id);
             reply.push(cx, Item::Array(2))?;
-            Ok(push_entry(cx, &mut reply, id, Some(value))?.then_some(Walk::On))
+            Ok(push_entry(cx, &mut reply, id, Some(value))?.then(|| visit(id, value.len())))
         })?;
         Ok(reply)
     }
@@ -227,21 +243,26 @@ impl Stream {
         step.map(drop).ok_or_else(|| self.tree.malformed().into())
     }
 
-    /// Appends two elements to a reply: an id, and that entry's fields or a null array. Returns whether it exists.
+    /// Appends two elements to a reply: an id, and that entry's fields or a null array. Returns its bytes, if any.
     pub(super) fn push_entry(
         &mut self,
         cx: &mut Evaluation<'_>,
         reply: &mut Sequence,
         id: StreamId,
-    ) -> Evaluated<bool> {
+    ) -> Evaluated<Option<usize>> {
         let value = self.tree.get(cx, &Path::entries().id(id))?;
-        if push_entry(cx, reply, id, value)? { Ok(value.is_some()) } else { Err(self.tree.malformed().into()) }
+        if push_entry(cx, reply, id, value)? { Ok(value.map(<[u8]>::len)) } else { Err(self.tree.malformed().into()) }
     }
 
     /// Returns what is known about the positions of ids among all entries ever added.
     pub(super) fn positions(&mut self, cx: &mut Evaluation<'_>) -> Evaluated<Positions> {
         Ok(Positions { counters: self.counters, first_id: self.first_id(cx, Order::Ascending)? })
     }
+}
+
+/// The visitor of a [range](Stream::range) that is returned whole.
+pub(super) fn whole(_: StreamId, _: usize) -> Walk {
+    Walk::On
 }
 
 /// Returns whether the value is well formed.

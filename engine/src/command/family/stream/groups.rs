@@ -2,11 +2,11 @@
 
 use super::entries::{Stream, encode};
 use super::id::Path;
-use super::{Interval, Progress, StreamId};
+use super::{Interval, Progress, SEEN_PRECISION_MS, StreamId};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{CommandError, Limit, Order, Walk};
+use crate::command::{ClusterVersion, CommandError, Limit, Order, Walk};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -151,13 +151,23 @@ impl<'a> ConsumerGroup<'a> {
         Consumer::decode(value).map(Some).map_err(|_| self.stream.tree.malformed().into())
     }
 
-    /// Creates a consumer that asks for entries, even if it gets none. A known consumer stays unchanged, so that
-    /// polling changes no record.
+    /// Notes that a consumer asks for entries, even if it gets none, and creates it if necessary.
     pub(super) fn register_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<()> {
-        if self.consumer(cx, name)?.is_none() {
+        if !self.refresh_consumer(cx, name)? {
             self.see_consumer(cx, name, Activity::Attempt)?;
         }
         Ok(())
+    }
+
+    /// Updates the time at which a consumer was seen, unless that is recent, so that most polls change no record.
+    /// Returns whether the consumer exists.
+    pub(super) fn refresh_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<bool> {
+        let Some(consumer) = self.consumer(cx, name)? else { return Ok(false) };
+        let idle_ms = cx.context.now_ms.saturating_sub(consumer.seen_at_ms);
+        if idle_ms >= SEEN_PRECISION_MS && cx.version() >= ClusterVersion::V8 {
+            self.see_consumer(cx, name, Activity::Attempt)?;
+        }
+        Ok(true)
     }
 
     /// Updates a consumer's times, and creates it if necessary.

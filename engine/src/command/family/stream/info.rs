@@ -1,6 +1,6 @@
 //! The reports of `XINFO` and `XPENDING`. Where `full` is given, it is the most entries in each list of a full report.
 
-use super::entries::Stream;
+use super::entries::{Stream, whole};
 use super::groups::{Consumer, ConsumerGroup};
 use super::id::Path;
 use super::{Interval, Trim};
@@ -32,13 +32,13 @@ pub(super) fn stream(cx: &mut Evaluation<'_>, stream: &mut Stream, full: Option<
         ("recorded-first-entry-id", stream.first_id(cx, Order::Ascending)?.into()),
     ];
     if let Some(count) = full {
-        fields.push(("entries", stream.range(cx, Interval::ALL, Order::Ascending, count, drop)?.into()));
+        fields.push(("entries", stream.range(cx, Interval::ALL, Order::Ascending, count, whole)?.into()));
         fields.push(("groups", groups(cx, stream, full)?));
     } else {
         fields.push(("groups", Reply::count(Path::groups().count(cx, &mut stream.tree)?)));
         for (name, order) in [("first-entry", Order::Ascending), ("last-entry", Order::Descending)] {
             let (id, mut entry) = (stream.first_id(cx, order)?, Sequence::new(Form::Array));
-            fields.push((name, if stream.push_entry(cx, &mut entry, id)? { entry.into() } else { Reply::Null }));
+            fields.push((name, stream.push_entry(cx, &mut entry, id)?.map_or(Reply::Null, |_| entry.into())));
         }
     }
     map(cx, fields)

@@ -43,6 +43,7 @@ pub(super) fn samples() -> Vec<StreamCommand> {
     let others = [
         StreamCommand::Read { keys: keys(), after: vec![Ok(Some(first)), Err("e".into())], count: 5, reader },
         StreamCommand::MissingConsumers { keys: keys(), group: "g".into(), consumer: "c".into() },
+        StreamCommand::SeeConsumer { keys: keys(), group: "g".into(), consumer: "c".into() },
         StreamCommand::LastIds { keys: keys() },
         StreamCommand::Probe { keys: keys(), group: "g".into() },
     ];

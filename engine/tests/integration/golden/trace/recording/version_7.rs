@@ -60,7 +60,8 @@ pub(super) fn new_commands(recorder: &mut Recorder<'_>) {
     recorder.set_notifications("AnKE");
     for step in steps.into_iter().skip(1) {
         recorder.elapsed_ms = step.context.now_ms - recorder.execution.context.now_ms;
-        recorder.run(if step.command.is_flat() { step.command } else { DatabaseCommand::Count.into() });
+        let is_valid = step.command.is_flat() && step.command.since() <= Since::V7;
+        recorder.run(if is_valid { step.command } else { DatabaseCommand::Count.into() });
     }
 }
 

@@ -3,9 +3,11 @@
 mod faults;
 
 use crate::SMALL;
+use skink_engine::command::family::stream::SEEN_PRECISION_MS;
 use skink_tests::cluster::{REPLICAS, wait_until};
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Cluster, RedisServer, Server, Watchdog, Wire};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// With these options, a busy machine neither fails a request nor releases a waiter.
 const PATIENT: &[&str] = &["--request-timeout-ms", "60000", "--workers", "2", "--io-threads", "2"];
@@ -214,6 +216,25 @@ fn polling_consumer_is_seen_with_few_writes() {
     // An update may have been repeated before this replica executed it.
     let writes = cluster.server(follower).info("ordered_commands") - before;
     assert!(writes <= started.elapsed().as_secs() + 2, "{writes} writes for {last_seen:?}");
+}
+
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn empty_polls_succeed_on_a_nearly_full_disk() {
+    let _watchdog = Watchdog::minutes(5, "empty_polls_succeed_on_a_nearly_full_disk");
+    let disk = SmallDisk::mount(40);
+    let server = Server::on(&disk.path("data"), &["--log-file-mb", "2", "--max-value-mb", "1", "--segments", "4"]);
+    let mut wire = server.wire();
+    wire.exchange("XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATECONSUMER s g c", "+OK; :1");
+    let mut value = vec![0; 50_000];
+    let mut set = |number: usize| {
+        rand::fill(&mut value[..]);
+        wire.call(&[b"SET", number.to_string().as_bytes(), &value])
+    };
+    assert!((0..).map(&mut set).find(|reply| reply != b"+OK\r\n").unwrap().starts_with(b"-DISKFULL "));
+    std::thread::sleep(Duration::from_millis(SEEN_PRECISION_MS));
+    let script = "EVAL return(redis.call('XREADGROUP','GROUP','g','c','STREAMS','s','>')or(0)) 0";
+    wire.exchange(&format!("XREADGROUP GROUP g c BLOCK 10 STREAMS s >; {script}"), "*-1; :0");
 }
 
 #[test]

@@ -282,7 +282,7 @@ fn shutdown_right_after_write_seals_wal() {
     assert!(!verify(&environment, root()).unwrap().is_clean());
 }
 
-/// Scanning a segment for expired keys needs the disk space to copy it from the backup.
+/// The search for expired keys must not need the disk space to copy a segment from the backup.
 #[test]
 fn lazy_restore_with_expiring_keys_survives_full_disk() {
     let (environment, disk, _) = environment(1, MAX_FILE_LEN);

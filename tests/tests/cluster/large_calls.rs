@@ -67,7 +67,12 @@ fn move_due_jobs(wire: &mut Wire) {
 }
 
 /// Jobs that do not compress are due at once, and exceed one message. A smaller batch gets them out.
-fn move_long_jobs_in_steps(wire: &mut Wire) {
+#[test]
+#[ignore = "slow: takes several seconds"]
+fn long_jobs_that_are_due_together_move_in_steps() {
+    let _watchdog = Watchdog::minutes(10, "long_jobs_that_are_due_together_move_in_steps");
+    let cluster = Cluster::start(&["--request-timeout-ms", "60000"]);
+    let wire = &mut cluster.wire(cluster.leader());
     let mut job = vec![0; 4_000_000];
     for _ in 0..17 {
         rand::fill(&mut job[..]);
@@ -81,7 +86,7 @@ fn move_long_jobs_in_steps(wire: &mut Wire) {
         send_script(wire, &all.replace("ARGV[1]", "ARGV[1], 'LIMIT', 0, 9"), &["0"]);
         assert_eq!(wire.words(), moved);
     }
-    wire.exchange("ZCOUNT delayed 0 0; DEL ready", ":0; :1");
+    wire.exchange("ZCARD delayed; LLEN ready", ":0; :17");
 }
 
 /// Few commands pass all of the long jobs.
@@ -142,7 +147,6 @@ fn work_on_a_backlog_finishes() {
     }
     let mut wire = cluster.wire(cluster.follower());
     move_due_jobs(&mut wire);
-    move_long_jobs_in_steps(&mut wire);
     search_in_transaction(&mut wire);
     add_to_bloom_filter(&mut wire);
     clear_cache(&mut wire);

@@ -85,17 +85,16 @@ fn write_with_too_long_a_reply_has_no_effect_and_a_way_out() {
     let wire = &mut server.wire();
     let too_long = "-ERR the reply would have more than 67108864 bytes";
     add_large_jobs(wire, "RPUSH list");
-    wire.exchange("LPOP list 5", too_long);
     wire.exchange("MULTI; LRANGE list 0 -1; DEL list; EXEC", &format!("+OK; +QUEUED; +QUEUED; {too_long}"));
     wire.exchange("RENAME list taken; LRANGE taken 0 -1; DEL taken", "+OK");
     expect_large_jobs(wire, "*5\r\n");
     wire.exchange("XGROUP CREATE stream group 0 MKSTREAM", ":1; +OK");
 
     add_large_jobs(wire, "XADD stream * job");
-    wire.exchange("XREADGROUP GROUP group alice COUNT 10 STREAMS stream >", too_long);
-    for _ in 0..5 {
-        wire.exchange("XREADGROUP GROUP group alice COUNT 1 STREAMS stream >", "");
-        assert_eq!(wire.reply().len() / JOB_LEN, 1);
+    // A command that may do less takes a portion instead.
+    for jobs in [3, 2] {
+        wire.exchange("XREADGROUP GROUP group alice COUNT 10 STREAMS stream >", "");
+        assert_eq!(wire.reply().len() / JOB_LEN, jobs);
     }
     wire.exchange("XRANGE stream - +", "");
     expect_large_jobs(wire, "*5\r\n");

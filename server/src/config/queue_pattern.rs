@@ -5,8 +5,20 @@ use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// The key names of Sidekiq's, RQ's and Celery's queues.
-const DEFAULTS: [&str; 3] = ["queue:*", "rq:queue:*", "celery*"];
+/// The lists from which the common libraries pop their jobs. None begins with a wildcard: locks and semaphores put a
+/// prefix of their own before a name that the user chooses, and most keys then fail at their first byte.
+const DEFAULTS: [&str; 10] = [
+    "queue:*",          // Sidekiq
+    "sidekiq*:queue:*", // Sidekiq with a namespace
+    "resque*:queue:*",  // Resque and its ports
+    "rq:queue:*",       // RQ
+    "celery*",          // Celery
+    "huey.redis.*",     // Huey
+    "django_q:*:q",     // Django Q
+    "taskiq",           // Taskiq
+    "machinery_tasks",  // Machinery
+    "queue.waiting",    // Yii
+];
 /// Maximum length of a pattern, in bytes.
 const MAX_LEN: usize = 1024;
 
@@ -63,6 +75,23 @@ impl fmt::Display for QueuePattern {
 #[cfg(test)]
 mod tests {
     use super::{DEFAULTS, InvalidPattern, QueuePattern};
+
+    #[test]
+    fn defaults_match_job_queues_but_no_locks_or_signals() {
+        let matches = |key: &str| QueuePattern::defaults().iter().any(|it| it.matcher().matches(key.as_bytes()));
+        let queues = "queue:default sidekiq_production:queue:default resque:queue:mail resque:shop:queue:mail \
+                      rq:queue:high celery\x06\x163 huey.redis.shop django_q:default:q taskiq machinery_tasks queue.waiting";
+        for key in queues.split(' ') {
+            assert!(matches(key), "{key}");
+        }
+        // Those of python-redis-lock, Walrus, redis-semaphore, Laravel, Kue, Huey and resque-scheduler.
+        let others = "lock-signal:queue:mail lock.event:queue:mail SEMAPHORE:queue:mail:AVAILABLE \
+                      resque:mail_queue:AVAILABLE queues:default:notify shop_database_queues:queue:notify q:mail:jobs \
+                      huey.notify.shop.1 resque:delayed:1700000000";
+        for key in others.split(' ') {
+            assert!(!matches(key), "{key}");
+        }
+    }
 
     #[test]
     fn malformed_patterns_are_refused() {

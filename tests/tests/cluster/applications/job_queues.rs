@@ -1,13 +1,15 @@
-//! What `docs/guide/job-queues.md` promises for Sidekiq, Celery and RQ, which run side by side on one cluster.
+//! What `docs/guide/job-queues.md` promises for Sidekiq, Celery, RQ and Resque, which run side by side on one cluster.
 //!
 //! The servers have their default timeouts, and a stall can repeat jobs, so these tests run alone.
 
 mod application;
+mod resque;
 
 use super::program::Program;
 use crate::SMALL;
 use application::{Application, CONSUMERS, Library, Outcome, Route};
 use redis::Commands;
+use resque::Resque;
 use serde_json::json;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::{Cluster, Watchdog};
@@ -93,14 +95,15 @@ fn interrupt_pops(cluster: &Cluster, application: &mut Application) {
     wait_until("the follower", || write() == "+OK\\r\\n", write);
 }
 
-/// Works on a standing backlog through each kind of failure.
-fn run_through_failures(options: &[&str]) -> Application {
+/// Works on a standing backlog through each kind of failure. Also returns the jobs that Resque's workers have lost.
+fn run_through_failures(options: &[&str]) -> (Application, Vec<u64>) {
     let mut cluster = Cluster::start_with_sentinels_and_network(&[SMALL, options].concat());
     let mut application = Application::install(&cluster);
     interrupt_pops(&cluster, &mut application);
     application.start_producers(&Route::Sentinels, ENDLESS, SHORT_JOB);
     application.start_workers(&Route::Sentinels);
     application.wait_for_new_runs();
+    let resque = Resque::start(&cluster);
 
     let leader = cluster.leader();
     others(leader).into_iter().for_each(|follower| cluster.kill9(follower));
@@ -128,6 +131,7 @@ fn run_through_failures(options: &[&str]) -> Application {
     cluster.restart_all();
     application.wait_for_new_runs();
 
+    let resque_jobs = resque.stop();
     application.stop_producers();
     drain(&cluster, &mut application, QUEUES);
     application.kill_workers();
@@ -135,22 +139,25 @@ fn run_through_failures(options: &[&str]) -> Application {
     application.start_workers(&Route::Sentinels);
     drain(&cluster, &mut application, &format!("{QUEUES} {REGISTRIES}"));
     application.kill_workers();
+    let lost = resque_jobs.lost(&cluster);
     cluster.finish();
-    application
+    (application, lost)
 }
 
 #[test]
 #[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
 fn failures_lose_no_job() {
     let _watchdog = Watchdog::minutes(10, "failures_lose_no_job");
-    assert_eq!(run_through_failures(&[]).outcome().lost, []);
+    let (application, lost_by_resque) = run_through_failures(&[]);
+    assert_eq!((application.outcome().lost, lost_by_resque), (vec![], vec![]));
 }
 
 #[test]
 #[ignore = "runs alone, and needs Python, pip, Ruby and Sidekiq"]
 fn failures_lose_jobs_without_redelivery() {
     let _watchdog = Watchdog::minutes(10, "failures_lose_jobs_without_redelivery");
-    assert_ne!(run_through_failures(&["--redeliver", "off"]).outcome().lost, []);
+    let (application, _) = run_through_failures(&["--redeliver", "off"]);
+    assert_ne!(application.outcome().lost, []);
 }
 
 fn assert_each_job_ran_once(cluster: &Cluster, application: &mut Application) {

@@ -44,6 +44,24 @@ impl UserFile {
     }
 }
 
+/// Whether the clients of the Sentinel port must authenticate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SentinelAuth {
+    /// They need the same password, TLS and certificate as on the client port.
+    Required,
+    /// Anyone may ask for addresses and subscribe to events, also without TLS.
+    Optional,
+}
+
+impl std::fmt::Display for SentinelAuth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            SentinelAuth::Required => "required",
+            SentinelAuth::Optional => "optional",
+        })
+    }
+}
+
 /// The settings of the Sentinel port, which has the same users and TLS as the client port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentinelConfig {
@@ -53,6 +71,8 @@ pub struct SentinelConfig {
     pub name: String,
     /// The address at which clients reach this port; by default derived from `listen`.
     pub advertise: Option<Endpoint>,
+    /// Whether clients must authenticate.
+    pub auth: SentinelAuth,
 }
 
 /// The settings that a server starts with.

@@ -20,9 +20,11 @@ use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
 use crate::sentinel::Sentinel;
+use crate::sentinel::clients::MasterClients;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
+use skink_replication::types::address::Endpoint;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -108,6 +110,15 @@ impl ServerContext {
     /// Returns whether Sentinel is enabled and clients must use another replica.
     pub fn sends_clients_elsewhere(&self) -> bool {
         self.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_cut_off(&self.replica))
+    }
+
+    /// Returns the master's address, if Sentinel is enabled and its clients must take this server for a replica.
+    pub(crate) fn followed_master(&self) -> Option<Endpoint> {
+        self.sentinel.as_ref()?.followed_master(&self.replica)
+    }
+
+    pub(crate) fn master_clients(&self) -> MasterClients<'_> {
+        MasterClients { replica: &self.replica, clients: &self.clients, waiters: &self.waiters, broker: &self.broker }
     }
 
     /// Returns the connection limit of each port.

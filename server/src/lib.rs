@@ -36,7 +36,7 @@ pub mod statement;
 mod util;
 
 pub use auth::file::UserFileError;
-pub use config::{InvalidPattern, LogControl, QueuePattern, SentinelConfig, ServerConfig, UserFile};
+pub use config::{InvalidPattern, LogControl, QueuePattern, SentinelAuth, SentinelConfig, ServerConfig, UserFile};
 pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
 pub use proxy::redelivery;

@@ -4,11 +4,13 @@
 //! replica status --> Topology --> replies to SENTINEL and INFO
 //!                       |
 //!                       '--> Sentinel::watch --> events for subscribers
+//!                                            |-> the role on the data port, and who the master's clients are
 //!                                            '-> cut off: the clients of the data port are dismissed
 //! ```
 //!
 //! Sentinels neither vote nor talk to each other: each reports what its own replica knows.
 
+pub(crate) mod clients;
 pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod topology;
@@ -16,6 +18,7 @@ pub(crate) mod topology;
 use crate::activity::clients::Clients;
 use crate::activity::pubsub::registry::{Limits, Registry};
 use crate::activity::pubsub::subscriptions::Subscriptions;
+use crate::config::{SentinelAuth, SentinelConfig};
 use crate::net::admission::Admission;
 use parking_lot::Mutex;
 use skink_engine::command::Publish;
@@ -32,8 +35,14 @@ use topology::Topology;
 
 /// Interval at which the replica's status is checked for changes. It equals the replica's tick.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// The checks for which other sentinels may still name this replica, and their clients still arrive: half a second.
+/// Counting checks leaves out a pause of the process, during which connections queue up.
+const HANDOVER_CHECKS: u32 = 50;
 /// Redis Sentinel has about 50 channels.
 const LIMITS: Limits = Limits { subscriptions: 128, name_len: 128, queue_bytes: 128 << 10, total_bytes: 256 << 20 };
+/// For a port without passwords. Strangers could use up a shared budget and keep it, so the limits of one connection
+/// must suffice: its subscriptions take about 25 KiB, which is less than its input buffer can.
+const OPEN_LIMITS: Limits = Limits { subscriptions: 16, name_len: 48, queue_bytes: 32 << 10, total_bytes: usize::MAX };
 const CUT_OFF: &str = "this replica is cut off from the cluster";
 
 /// What subscribers have been told.
@@ -42,12 +51,15 @@ struct Announced {
     master: Option<Endpoint>,
     /// Former masters whose demotion is not published yet, because they still answer their clients.
     former: Vec<Endpoint>,
+    /// The replicas that are up.
+    replicas: Vec<Endpoint>,
 }
 
 /// What all connections of the Sentinel port share.
 pub(crate) struct Sentinel {
     /// The name that clients ask for.
     pub(crate) name: String,
+    pub(crate) auth: SentinelAuth,
     /// The address that the port listens on.
     pub(crate) address: SocketAddr,
     /// The port's own connection limit, so that subscribers take no slots from data clients.
@@ -60,20 +72,24 @@ pub(crate) struct Sentinel {
     was_cut_off: AtomicBool,
     /// Whether, at the last check, the disk was full and another replica accepted writes.
     was_full_alone: AtomicBool,
+    /// Whether this replica has followed a master for so long that no sentinel names it instead.
+    has_settled: AtomicBool,
     outage: Notify,
 }
 
 impl Sentinel {
-    pub(crate) fn new(name: String, address: SocketAddr, admission: Arc<Admission>) -> Sentinel {
+    pub(crate) fn new(config: &SentinelConfig, address: SocketAddr, admission: Arc<Admission>) -> Sentinel {
         Sentinel {
-            name,
+            name: config.name.clone(),
+            auth: config.auth,
             address,
             admission,
             clients: Arc::default(),
-            registry: Registry::shared(LIMITS),
+            registry: Registry::shared(if config.auth == SentinelAuth::Optional { OPEN_LIMITS } else { LIMITS }),
             announced: Mutex::default(),
             was_cut_off: AtomicBool::new(false),
             was_full_alone: AtomicBool::new(false),
+            has_settled: AtomicBool::new(false),
             outage: Notify::new(),
         }
     }
@@ -93,6 +109,12 @@ impl Sentinel {
         self.was_full_alone.load(Ordering::Relaxed)
     }
 
+    /// Returns the master's address, if clients must take this server for a replica. In doubt it is a master, because
+    /// a client that rejects its master fails a write.
+    pub(crate) fn followed_master(&self, replica: &Replica) -> Option<Endpoint> {
+        self.has_settled.load(Ordering::Relaxed).then(|| Topology::of(replica).followed_master().cloned())?
+    }
+
     /// Completes when the replica is next cut off.
     pub(crate) async fn next_outage(&self) {
         self.outage.notified().await;
@@ -101,8 +123,13 @@ impl Sentinel {
     /// Publishes changes of the master, and dismisses `data_clients` when the replica is cut off. Runs until the event
     /// loop ends.
     pub(crate) async fn watch(&self, replica: &Replica, data_clients: &Clients) {
+        let (mut since_master, mut since_doubt) = (u32::MAX, 0_u32);
         loop {
             let topology = Topology::of(replica);
+            since_master = if topology.is_master() { 0 } else { since_master.saturating_add(1) };
+            since_doubt = if topology.followed_master().is_none() { 0 } else { since_doubt.saturating_add(1) };
+            data_clients.set_master(since_master < HANDOVER_CHECKS);
+            self.has_settled.store(since_doubt >= HANDOVER_CHECKS, Ordering::Relaxed);
             self.was_full_alone.store(topology.is_full_alone(), Ordering::Relaxed);
             let is_cut_off = topology.is_cut_off();
             if self.was_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
@@ -124,11 +151,12 @@ impl Sentinel {
         }
     }
 
-    /// Publishes a switch if the master has changed, and the demotion of former masters that have failed.
+    /// Publishes a switch if the master has changed, the demotion of former masters that have failed, and the
+    /// replicas that have failed or returned.
     pub(crate) fn announce_master(&self, topology: &Topology) {
         let Some(new) = topology.master() else { return };
         let words = |Endpoint { host, port }: &Endpoint| format!("{host} {port}");
-        let Announced { master, former } = &mut *self.announced.lock();
+        let Announced { master, former, replicas } = &mut *self.announced.lock();
         if master.as_ref() != Some(new)
             && let Some(old) = master.replace(new.clone())
         {
@@ -139,8 +167,23 @@ impl Sentinel {
         }
         // This is the only event of a switch that node-redis subscribes to. It then drops its connection with the
         // requests in flight, so the event waits until the former master would not answer those anyway.
+        let describe =
+            |replica: &Endpoint| format!("slave {replica} {} @ {} {}", words(replica), self.name, words(new));
         for old in former.extract_if(.., |old| !topology.answers_clients(old)) {
-            self.publish("+slave", format!("slave {old} {} @ {} {}", words(&old), self.name, words(new)));
+            self.publish("+slave", describe(&old));
+        }
+        // It reacts to these events in the same way, so they wait too.
+        if former.is_empty() {
+            replicas.retain(|it| it != new);
+            for down in replicas.extract_if(.., |it| !topology.reaches(it)) {
+                self.publish("+sdown", describe(&down));
+            }
+            for up in topology.replicas() {
+                if !replicas.contains(up) {
+                    self.publish("-sdown", describe(up));
+                    replicas.push(up.clone());
+                }
+            }
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod limits;
 mod listener;
 
 use crate::activity::blocking::registry::Registry;
+use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::pubsub::Broker;
 use crate::activity::slow_log::SlowLog;
@@ -26,6 +27,7 @@ use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
+use crate::redis::CLIENT_IDS_PER_REPLICA;
 use crate::sentinel::Sentinel;
 use crate::sentinel::topology::Topology;
 use crate::util::hot_reload::FileContents;
@@ -250,9 +252,12 @@ pub fn start_reporting(
     let admission = || Admission::new(max_connections, config.users.is_some());
     let sentinel = config.sentinel.as_ref().zip(sentinel_address).map(|(settings, address)| {
         tracing::info!(%address, name = settings.name, "Sentinel port open");
-        Arc::new(Sentinel::new(settings.name.clone(), address, admission()))
+        Arc::new(Sentinel::new(settings, address, admission()))
     });
     let admission = admission();
+    // The master's clients see each other across replicas, so their IDs must differ.
+    let own = config.replica.cluster.as_ref().filter(|_| sentinel.is_some()).map_or(0, |cluster| cluster.own.get());
+    let clients = Arc::new(Clients::after(u64::from(own) * CLIENT_IDS_PER_REPLICA));
     let history = History::open(replica.engine().directory().history());
     let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
     history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
@@ -267,7 +272,7 @@ pub fn start_reporting(
         history,
         monitor: Monitor::new(&replica).into(),
         connection_capacity,
-        clients: Arc::default(),
+        clients,
         sentinel,
         broker: Broker::attach(&replica),
         waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),

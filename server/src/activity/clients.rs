@@ -202,6 +202,8 @@ impl Client {
 pub(crate) struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     last_id: AtomicU64,
+    /// The connections up to this ID were open while this replica was the master. While it is, that is every ID.
+    last_id_of_master: AtomicU64,
     /// The `timeout` setting, in seconds; 0 means none.
     idle_timeout_seconds: AtomicU64,
 }
@@ -225,6 +227,11 @@ impl Drop for Registration {
 }
 
 impl Clients {
+    /// Creates a registry whose IDs begin after `last_id`.
+    pub(crate) fn after(last_id: u64) -> Clients {
+        Clients { last_id: last_id.into(), ..Clients::default() }
+    }
+
     /// Adds an accepted connection and assigns its ID.
     pub(crate) fn register(self: &Arc<Self>, socket: &TcpStream) -> Registration {
         let text = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port()).to_string();
@@ -267,6 +274,37 @@ impl Clients {
     pub(crate) fn matching(&self, filter: &ClientFilter, caller: &Client) -> Vec<Arc<Client>> {
         let mut clients = self.all();
         clients.retain(|client| client.matches(filter) && !(filter.skips_caller && client.id == caller.id));
+        clients
+    }
+
+    /// Returns the reply to the `CLIENT LIST` that `caller` sent.
+    pub(crate) fn list(&self, filter: &ClientFilter, caller: &Client) -> String {
+        self.matching(filter, caller).iter().map(|client| client.describe()).collect()
+    }
+
+    /// Records whether Sentinel clients are sent to this replica.
+    pub(crate) fn set_master(&self, is_master: bool) {
+        if is_master {
+            self.last_id_of_master.store(u64::MAX, Ordering::Relaxed);
+        } else {
+            self.last_id_of_master.fetch_min(self.last_id.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the connection with this ID was open while this replica was the master.
+    pub(crate) fn is_of_master(&self, id: u64) -> bool {
+        id <= self.last_id_of_master.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this replica is the master, or still has a connection from that time.
+    pub(crate) fn serves_master(&self) -> bool {
+        self.is_of_master(self.open.lock().first_key_value().map_or(u64::MAX, |(id, _)| *id))
+    }
+
+    /// Returns those of the master's connections that match a filter, by ascending ID.
+    pub(crate) fn of_master(&self, filter: &ClientFilter) -> Vec<Arc<Client>> {
+        let mut clients = self.all();
+        clients.retain(|client| self.is_of_master(client.id) && client.matches(filter));
         clients
     }
 

@@ -11,16 +11,21 @@
 
 mod horizon;
 pub(crate) mod registry;
+pub(crate) mod remote;
 pub(crate) mod subscriptions;
 mod survey;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use survey::MAX_NOTE_BYTES;
+
 use super::health::{Health, HealthReports};
 use crate::redis::{Shape, SubscriptionKind};
+use bytes::Bytes;
 use horizon::HorizonTracker;
 use parking_lot::Mutex;
 use registry::{Limits, Loss, Registry};
+use remote::{Census, Remote};
 use skink_engine::command::{Command, MAX_CHANNEL_LEN, MAX_WORK, Message};
 use skink_engine::engine::Published;
 use skink_engine::env::memory::MemoryBudget;
@@ -107,6 +112,7 @@ impl Inbox {
 /// The subscriptions of the data port, and the messages on their way to them.
 pub(crate) struct Broker {
     registry: Arc<Mutex<Registry>>,
+    remote: Mutex<Remote>,
     inbox: Mutex<Inbox>,
     /// Follows the size of the inbox, so that writes need not lock it.
     is_busy: AtomicBool,
@@ -120,8 +126,8 @@ impl Broker {
     pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
         let limits = Limits { total_bytes: MemoryBudget::of_process().scale(LIMITS.total_bytes), ..LIMITS };
         let (registry, surveys) = (Registry::shared(limits), Surveys::new());
-        let (inbox, is_busy, has_events, horizon) = Default::default();
-        let broker = Arc::new(Broker { registry, inbox, is_busy, has_events, surveys, horizon });
+        let (remote, inbox, is_busy, has_events, horizon) = Default::default();
+        let broker = Arc::new(Broker { registry, remote, inbox, is_busy, has_events, surveys, horizon });
         let listener = Arc::clone(&broker);
         replica.listen(move |notice| match notice {
             Notice::Note(peer, bytes) => listener.surveys.receive(peer, bytes),
@@ -155,6 +161,17 @@ impl Broker {
         self.registry.lock().names(kind).len()
     }
 
+    /// Returns this replica's subscriptions, for a peer's [`Broker::set_remote`].
+    pub(crate) fn census(&self) -> Census {
+        remote::census(&self.registry.lock())
+    }
+
+    /// Replaces the subscriptions at other replicas that [`Broker::count_receivers`] counts.
+    pub(crate) fn set_remote(&self, census: Census) {
+        let remote = Remote::new(census);
+        *self.remote.lock() = remote;
+    }
+
     /// Returns whether messages arrive faster than they are routed.
     pub(crate) fn is_busy(&self) -> bool {
         self.is_busy.load(Ordering::Relaxed)
@@ -171,30 +188,35 @@ impl Broker {
         let _ = handled.await;
     }
 
-    /// Puts the number of local subscribers of each of the command's messages into the shape of its reply. Returns the
+    /// Puts the number of known subscribers of each of the command's messages into the shape of its reply. Returns the
     /// units of [work](MAX_WORK) that this took at most.
     pub(crate) fn count_receivers(&self, command: &Command, shape: &mut Shape) -> Result<u64, TooManyMessages> {
         let registry = self.registry.lock();
-        let work = command.messages().map(|message| registry.matching_work(message)).sum();
+        let work: u64 = command.messages().map(|message| registry.matching_work(message)).sum();
         if work > MAX_WORK {
             return Err(TooManyMessages);
         }
+        // The patterns at other replicas must not make a command fail here.
+        let remote = self.remote.lock();
+        let total_work = work + command.messages().map(|message| remote.matching_work(message)).sum::<u64>();
+        let remote = Some(&*remote).filter(|_| total_work <= MAX_WORK);
         let shapes = match shape {
             Shape::Transaction(shapes) => &mut shapes[..],
             shape => std::slice::from_mut(shape),
         };
         for (shape, part) in shapes.iter_mut().filter(|shape| !matches!(shape, Shape::Answer(_))).zip(command.parts()) {
             if let Some(message) = part.message() {
-                *shape = Shape::Receivers(registry.receivers(message));
+                *shape = Shape::Receivers(registry.receivers(message) + remote.map_or(0, |it| it.receivers(message)));
             }
         }
-        Ok(work)
+        Ok(total_work.min(MAX_WORK))
     }
 
-    /// Routes messages and answers the questions of peers, until the event loop ends.
-    pub(crate) async fn run(&self, replica: &Replica, reports: HealthReports) {
+    /// Routes messages and answers the questions of peers, until the event loop ends. `answer` turns the bytes of a
+    /// peer's [`Broker::inquire`] into those of the answer.
+    pub(crate) async fn run(&self, replica: &Replica, reports: HealthReports, answer: impl Fn(&[u8]) -> Bytes) {
         let outages = self.disconnect_when_cut_off(reports.clone());
-        tokio::join!(self.route(), self.handle_notes(replica), outages, self.horizon.run(replica, reports));
+        tokio::join!(self.route(), self.handle_notes(replica, answer), outages, self.horizon.run(replica, reports));
     }
 
     async fn route(&self) {

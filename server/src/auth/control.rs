@@ -42,7 +42,8 @@ impl AccessControl {
     /// # Errors
     /// The file is unreadable or invalid, or lets other machines log in without a password.
     pub(crate) fn open(config: &ServerConfig, previous: Option<FileContents>) -> Result<AccessControl, UserFileError> {
-        let exposure = if config.listen.ip().is_loopback() { Exposure::Loopback } else { Exposure::Network };
+        let mut addresses = std::iter::once(config.listen).chain(config.sentinel.as_ref().map(|it| it.listen));
+        let exposure = if addresses.all(|it| it.ip().is_loopback()) { Exposure::Loopback } else { Exposure::Network };
         let file = config.users.as_ref().map(|file| file::open(file, exposure, previous)).transpose()?;
         let users = file.as_ref().map_or_else(|| Arc::new(Users::only_default(Passwords::Any)), HotReloaded::get);
         Ok(AccessControl {

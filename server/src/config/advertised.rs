@@ -32,7 +32,7 @@ fn reachable(listen: SocketAddr, host: Option<&str>) -> Endpoint {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{SentinelConfig, ServerConfig};
+    use crate::config::{SentinelAuth, SentinelConfig, ServerConfig};
     use skink_replication::paxos::ReplicaId;
     use skink_replication::runtime::ClusterOptions;
     use skink_replication::types::address::Endpoint;
@@ -41,7 +41,8 @@ mod tests {
     fn wildcard_becomes_the_advertised_host_or_that_of_the_peer_address() {
         let any = "0.0.0.0:1".parse().unwrap();
         let mut config = ServerConfig::new("data".into(), any);
-        config.sentinel = Some(SentinelConfig { listen: any, name: "skink".into(), advertise: None });
+        config.sentinel =
+            Some(SentinelConfig { listen: any, name: "skink".into(), advertise: None, auth: SentinelAuth::Required });
         config.replica.cluster = Some(ClusterOptions {
             own: ReplicaId::FIRST,
             listen: any,

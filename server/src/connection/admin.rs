@@ -72,9 +72,6 @@ pub(super) fn execute(
                 pipeline.error("ERR Background save already in progress");
             }
         }
-        R::ClientUnblock { id, with_error } => {
-            pipeline.frame(&Frame::Integer(server.waiters.lock().unblock(id, with_error).into()));
-        }
         R::ConfigSet(pairs) => settings::set(context, &pairs, client.address(), pipeline),
         R::ConfigResetStat => {
             server.scripts.reset();

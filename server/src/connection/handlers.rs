@@ -25,10 +25,12 @@ use crate::redis::{
     StatementReply, WaitsFor,
 };
 use crate::resp::{Frame, ProtocolVersion};
+use crate::sentinel::clients::{Findings, Inquiry};
 use crate::statement::Statement;
 use bytes::Bytes;
 use skink_engine::command::{Access, Action, Command, DatabaseCommand};
 use skink_replication::batch::WriteError;
+use std::sync::Arc;
 
 impl Connection {
     /// Handles a request about the connection or the server.
@@ -50,14 +52,16 @@ impl Connection {
                 if let Some(user) = filter.user.as_ref().filter(|user| server.access.users().get(user).is_none()) {
                     return pipeline.error(format_args!("ERR No such user '{}'", redis::quote(user)));
                 }
-                let count = self.kill_clients(&filter);
-                self.pipeline.frame(&Frame::Integer(count as i64));
+                self.kill_clients(*filter, |count| Frame::Integer(count as i64));
             }
             R::ClientKillAddress(address) => {
-                match self.kill_clients(&ClientFilter { address: Some(address), ..ClientFilter::default() }) {
-                    0 => self.pipeline.error("ERR No such client"),
-                    _ => self.pipeline.ok(),
-                }
+                let reply = |count| if count == 0 { Frame::error("ERR No such client") } else { Frame::OK };
+                self.kill_clients(ClientFilter { address: Some(address), ..ClientFilter::default() }, reply);
+            }
+            R::ClientUnblock { id, with_error } => {
+                let was_here = server.waiters.lock().unblock(id, with_error);
+                let reply = move |peers: Findings| Frame::Integer((was_here || peers.count > 0).into());
+                self.answer_with_peers(Inquiry::Unblock { id, with_error }, reply);
             }
             R::ClientStaleReads(stale_reads) => {
                 self.session.set_stale_reads(stale_reads);
@@ -152,6 +156,11 @@ impl Connection {
             LocalRequest::Query(ServerQuery::ConfigGet(patterns)) => {
                 admin::settings::get(&self.context.server, patterns, &mut self.pipeline)
             }
+            LocalRequest::ClientList(filter) => {
+                self.publish_usage();
+                let lines = self.context.server.clients.list(&filter, &self.client);
+                self.answer_with_peers(Inquiry::List(*filter), move |peers| Frame::bulk(lines + &peers.lines));
+            }
             request => self.answer_and_apply(request, None),
         }
     }
@@ -240,17 +249,28 @@ impl Connection {
         }
     }
 
-    /// Closes the matching connections and returns their number. This one closes only after its reply.
-    fn kill_clients(&mut self, filter: &ClientFilter) -> usize {
+    /// Answers a request about clients. For one of the master's clients, it also concerns those at other replicas.
+    fn answer_with_peers(&mut self, inquiry: Inquiry, reply: impl FnOnce(Findings) -> Frame + 'static) {
+        if !self.context.server.master_clients().are_visible_to(&self.client) {
+            return self.pipeline.frame(&reply(Findings::default()));
+        }
+        let server = Arc::clone(&self.context.server);
+        self.pipeline
+            .start(Box::pin(async move { OperationResult::Frame(reply(server.master_clients().ask(&inquiry).await)) }));
+    }
+
+    /// Closes the matching connections, and answers with `reply` of their number. This one closes only after that.
+    fn kill_clients(&mut self, filter: ClientFilter, reply: fn(usize) -> Frame) {
         self.publish_usage();
-        let clients = self.context.server.clients.matching(filter, &self.client);
+        let clients = self.context.server.clients.matching(&filter, &self.client);
         for client in &clients {
             if client.id() == self.client.id() { self.close() } else { client.kill() }
         }
         if !clients.is_empty() {
             tracing::info!(client = %self.client.address(), count = clients.len(), "CLIENT KILL closed connections");
         }
-        clients.len()
+        let count = clients.len();
+        self.answer_with_peers(Inquiry::Kill(filter), move |peers| reply(count + peers.count as usize));
     }
 
     /// Handles `RESET`: restores the state of a new connection, keeping the client ID.

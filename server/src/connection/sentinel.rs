@@ -1,20 +1,25 @@
 //! A connection to the Sentinel port. Every request is answered at once, so there is no pipeline.
 //!
-//! Clients log in as on the data port, and then need no permission: nothing here reads or changes data.
+//! Clients log in as on the data port, and then need no permission: nothing here reads or changes data. With
+//! `--sentinel-auth optional`, a client may stay unauthenticated. It then keeps its small limits and can be evicted, but
+//! has no deadline.
 
 use super::drain::{Drain, Stage};
 use super::pipeline::input::Input;
-use super::session::auth::{Auth, NO_AUTH};
+use super::session::auth::Auth;
 use super::session::hello;
 use super::{State, ThreadContext};
 use crate::activity::clients::Client;
 use crate::activity::pubsub::subscriptions::{self, Subscriptions};
+use crate::config::SentinelAuth;
 use crate::context::ServerContext;
 use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::observability::info;
-use crate::redis::{ConnectionRequest, Flags, Hello, LocalRequest, PubSubRequest, ServerQuery, quote, table};
+use crate::redis::{
+    ConnectionRequest, Credentials, Flags, Hello, LocalRequest, PubSubRequest, ServerQuery, quote, table,
+};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::sentinel::Sentinel;
 use crate::sentinel::reply::Report;
@@ -29,6 +34,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 /// Bytes of unread replies at which the server stops reading from a client.
 const MAX_SENTINEL_OUTPUT: usize = 16 << 10;
+const NO_AUTH: &str = "NOAUTH Authentication required. Give the client a password for the sentinels too, or start the \
+                       servers with --sentinel-auth optional.";
 const UNKNOWN_SUBCOMMAND: &str = "ERR the Sentinel port has only CLIENT ID, GETNAME, SETNAME and SETINFO";
 
 /// A client's connection to the Sentinel port.
@@ -109,7 +116,7 @@ impl SentinelConnection {
 
     /// Returns `Ready` when bytes were transferred or a login delay ended. An error ends the connection.
     fn poll_socket(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.auth.poll_timeout(cx).is_ready() || self.auth.poll_revoked(cx).is_ready() {
+        if self.must_log_in() && self.auth.poll_timeout(cx).is_ready() || self.auth.poll_revoked(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
         if self.state == State::Open {
@@ -166,7 +173,7 @@ impl SentinelConnection {
             Ok(request) => request,
             Err(error) => return Frame::error(error),
         };
-        if !self.auth.is_authenticated() && !spec.is_some_and(|spec| spec.flags.has(Flags::NO_AUTH)) {
+        if self.must_log_in() && !spec.is_some_and(|spec| spec.flags.has(Flags::NO_AUTH)) {
             return Frame::error(NO_AUTH);
         }
         let is_restricted = self.subscriptions.restrict(self.version);
@@ -203,13 +210,22 @@ impl SentinelConnection {
     fn execute(&mut self, request: LocalRequest) -> Frame {
         use LocalRequest as R;
         match request {
-            R::Auth(credentials) => self.auth.authenticate(&credentials, &mut self.input),
+            R::Auth(credentials) => self.log_in(&credentials),
+            // Libraries often give the sentinels all the options of the master.
+            R::Select(_) => Frame::OK,
             R::Query(ServerQuery::Role) => {
                 let masters = vec![Frame::bulk(self.sentinel.name.clone())];
                 Frame::Array(vec![Frame::bulk("sentinel"), Frame::Array(masters)])
             }
             R::Query(ServerQuery::Info(sections)) => {
-                Frame::bulk(info::sentinel::info(&self.server, &self.sentinel, &self.report(), &sections))
+                let is_authenticated = self.auth.is_authenticated() && !self.socket.lacks_tls;
+                Frame::bulk(info::sentinel::info(
+                    &self.server,
+                    &self.sentinel,
+                    &self.report(),
+                    &sections,
+                    is_authenticated,
+                ))
             }
             R::ClientId => Frame::Integer(self.client.id() as i64),
             R::ClientGetName => {
@@ -228,8 +244,30 @@ impl SentinelConnection {
         }
     }
 
+    fn must_log_in(&self) -> bool {
+        self.sentinel.auth == SentinelAuth::Required && !self.auth.is_authenticated()
+    }
+
+    /// Checks credentials, and returns the reply. A port that needs none accepts any, because the client's settings may
+    /// hold the separate password of its former sentinels. Only valid ones protect the connection from eviction.
+    fn log_in(&mut self, credentials: &Credentials) -> Frame {
+        // A client that cannot reach the data port must not be able to test passwords here.
+        if self.socket.lacks_tls {
+            return Frame::OK;
+        }
+        let reply = self.auth.authenticate(credentials, &mut self.input);
+        let is_needed = self.sentinel.auth == SentinelAuth::Required && self.server.access.requires_login();
+        if is_needed { reply } else { Frame::OK }
+    }
+
     fn hello(&mut self, request: &Hello) -> Result<Frame, Frame> {
-        hello::check(request, &mut self.auth, &mut self.input)?;
+        let reply = request.auth.as_ref().map_or(Frame::OK, |credentials| self.log_in(credentials));
+        if reply != Frame::OK {
+            return Err(reply);
+        }
+        if self.must_log_in() {
+            return Err(Frame::error(NO_AUTH));
+        }
         request.name.iter().for_each(|name| self.client.set_name(name));
         self.version = request.version.unwrap_or(self.version);
         Ok(hello::reply(Port::Sentinel, self.version, self.client.id()))

@@ -6,7 +6,8 @@
 //!                 from another machine ---> error and close if there is a certificate; else Plain
 //! ```
 //!
-//! A server that requires client certificates makes no exception for this machine.
+//! A server that requires client certificates makes no exception for this machine. A port that
+//! [admits anyone](Admits::Anyone) accepts plain text from everywhere.
 
 use super::send_queue;
 use super::tls::Tls;
@@ -36,6 +37,17 @@ const QUIET_TIME: Duration = Duration::from_millis(50);
 const NEEDS_TLS: &[u8] = b"-ERR this server requires TLS for remote clients\r\n";
 const NEEDS_CERTIFICATE: &[u8] = b"-ERR this server requires TLS with a client certificate\r\n";
 
+/// Whom a port serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admits {
+    /// Clients that meet the server's requirements for TLS, and then log in.
+    Users,
+    /// Clients that meet those requirements; no login is needed.
+    Anonymous,
+    /// All clients, because it has nothing to protect.
+    Anyone,
+}
+
 enum Stream {
     Plain(TcpStream),
     Encrypted(Box<TlsStream<TcpStream>>),
@@ -55,6 +67,8 @@ pub(crate) struct Socket {
     pub(crate) client: Option<IpAddr>,
     /// The address at which the client reached this machine.
     pub(crate) local: Option<IpAddr>,
+    /// Whether the client uses plain text although the server requires TLS of it.
+    pub(crate) lacks_tls: bool,
     /// The bytes that [`Socket::poll_send`] has taken, and how many of them are known to have left the TLS buffer.
     sent_len: u64,
     flushed_len: u64,
@@ -65,22 +79,19 @@ impl Socket {
     ///
     /// # Errors
     /// The client disconnects first, the handshake fails, or the client does not use TLS where it is required.
-    pub(crate) async fn open(
-        socket: std::net::TcpStream,
-        tls: Option<&Tls>,
-        requires_auth: bool,
-    ) -> io::Result<Socket> {
+    pub(crate) async fn open(socket: std::net::TcpStream, tls: Option<&Tls>, admits: Admits) -> io::Result<Socket> {
         let client = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
         // A local client that connects by host name has the machine's own address, not a loopback one.
         let local = socket.local_addr().ok().map(|address| address.ip().to_canonical());
         let is_local = client.is_some_and(|client| client.is_loopback() || Some(client) == local);
         let socket = TcpStream::from_std(socket)?;
-        let mut plain = Socket { stream: Stream::Plain(socket), client, local, sent_len: 0, flushed_len: 0 };
+        let mut plain =
+            Socket { stream: Stream::Plain(socket), client, local, lacks_tls: false, sent_len: 0, flushed_len: 0 };
         let (Some(tls), Stream::Plain(socket)) = (tls, &plain.stream) else { return Ok(plain) };
         let mut first = [0];
         let begins = socket.peek(&mut first);
         let may_be_plain = is_local && !tls.verifies_clients;
-        let may_be_silent = may_be_plain && !requires_auth;
+        let may_be_silent = may_be_plain && admits == Admits::Anonymous;
         let begun = if may_be_silent { begins.await } else { tokio::time::timeout(HANDSHAKE_TIME, begins).await? };
         if begun? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -89,16 +100,10 @@ impl Socket {
             let Stream::Plain(socket) = plain.stream else { unreachable!("it is not encrypted yet") };
             let handshake = TlsAcceptor::from(tls.get()).accept(socket);
             let stream = tokio::time::timeout(HANDSHAKE_TIME, handshake).await??;
-            return Ok(Socket {
-                stream: Stream::Encrypted(Box::new(stream)),
-                client,
-                local,
-                sent_len: 0,
-                flushed_len: 0,
-            });
+            return Ok(Socket { stream: Stream::Encrypted(Box::new(stream)), ..plain });
         }
-        if may_be_plain {
-            return Ok(plain);
+        if may_be_plain || admits == Admits::Anyone {
+            return Ok(Socket { lacks_tls: !may_be_plain, ..plain });
         }
         plain.write_all(if tls.verifies_clients { NEEDS_CERTIFICATE } else { NEEDS_TLS }).await?;
         plain.linger().await;

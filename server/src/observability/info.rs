@@ -293,7 +293,14 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
     let (has_all, has_default) = (has("all") || has("everything"), wanted.is_empty() || has("default"));
     let is_wanted = |name: &str| has_all || has(name) || has_default && name != "Commandstats";
     let mut text = String::new();
-    for (name, fields) in sections(server).into_iter().filter(|(name, _)| is_wanted(name)) {
+    for (name, mut fields) in sections(server).into_iter().filter(|(name, _)| is_wanted(name)) {
+        if name == "Replication"
+            && wanted.is_empty()
+            && let Some(master) = server.followed_master()
+        {
+            fields.retain(|(field, _)| *field != "role");
+            fields.splice(..0, replication::follower_role(master));
+        }
         let separator = if text.is_empty() { "" } else { "\r\n" };
         let _ = write!(text, "{separator}# {name}\r\n");
         for (field, value) in fields {
@@ -363,6 +370,7 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
     all.extend([
         ("advertise", advertised.map(|it| it.client.to_string()).unwrap_or_default()),
         ("sentinel_advertise", advertised.and_then(|it| Some(it.sentinel.as_ref()?.to_string())).unwrap_or_default()),
+        ("sentinel_auth", sentinel.map(|it| it.auth.to_string()).unwrap_or_default()),
         ("sentinel_listen", sentinel.map(|it| it.address.to_string()).unwrap_or_default()),
         ("sentinel_name", sentinel.map(|it| it.name.clone()).unwrap_or_default()),
     ]);

@@ -26,7 +26,7 @@ pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
             Some(Err(fault)) => Frame::error(format!("ERR {fault}")),
         },
         ServerQuery::LastSave => Frame::Integer(info::last_save(server) as i64),
-        ServerQuery::Role => info::role(),
+        ServerQuery::Role => info::role(server.followed_master()),
     }
 }
 

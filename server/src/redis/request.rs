@@ -62,6 +62,13 @@ pub enum ConnectionRequest {
     ClientKill(Box<ClientFilter>),
     /// `CLIENT KILL` with only an address: answer with OK, or an error if there is no such client.
     ClientKillAddress(Bytes),
+    /// `CLIENT UNBLOCK`: answer with 1 if the client was waiting in a blocking command, and otherwise with 0.
+    ClientUnblock {
+        /// The client's ID.
+        id: u64,
+        /// Whether it gets an error instead of the reply to a timeout.
+        with_error: bool,
+    },
     /// `CLIENT STALE-READS`: whether this connection's reads may be served from the possibly stale local state.
     ClientStaleReads(bool),
     /// `CLIENT REPLY`.
@@ -159,13 +166,6 @@ pub enum AdminRequest {
     AclLoad,
     /// `ACL LOG RESET`.
     AclResetLog,
-    /// `CLIENT UNBLOCK`: answer with 1 if the client was waiting in a blocking command, and otherwise with 0.
-    ClientUnblock {
-        /// The client's ID.
-        id: u64,
-        /// Whether it gets an error instead of the reply to a timeout.
-        with_error: bool,
-    },
     /// `CONFIG SET` with these names and values.
     ConfigSet(Vec<(Bytes, Bytes)>),
     /// `CONFIG RESETSTAT`.

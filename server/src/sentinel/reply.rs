@@ -17,7 +17,7 @@ const HELP: [&str; 17] = [
     "MASTERS",
     "    Lists the master, unless this replica has no quorum.",
     "REPLICAS <name>",
-    "    Returns an empty list: there are no read-only replicas.",
+    "    Lists the other replicas that serve reads, or the master if there are none.",
     "SENTINELS <name>",
     "    Lists the Sentinel ports of the other replicas.",
     "CKQUORUM <name>",
@@ -60,8 +60,16 @@ impl Report<'_> {
                 || Frame::error("NOQUORUM this replica knows of no master that can serve: ask another sentinel"),
                 |master| self.describe(&master),
             ),
-            // Clients reject a replica whose role is `master`, as that of every replica is.
-            Topic::Replicas => Frame::Array(Vec::new()),
+            Topic::Replicas | Topic::Slaves => {
+                let Some(master) = self.master() else { return Frame::Array(Vec::new()) };
+                let mut replicas: Vec<_> = topology.replicas().collect();
+                // Without a replica, node-redis fails every read. ioredis and Predis would reject the master as one, and
+                // must use their own fallbacks; they ask with the old name.
+                if replicas.is_empty() && matches!(topic, Topic::Replicas) {
+                    replicas.push(&master);
+                }
+                Frame::Array(replicas.into_iter().map(|replica| describe_replica(replica, &master)).collect())
+            }
             Topic::Sentinels => Frame::Array(topology.other_sentinels().map(describe_sentinel).collect()),
             Topic::Quorum if topology.has_quorum() => {
                 Frame::simple(format!("OK {voters} usable Sentinels. Quorum and failover authorization can be reached"))
@@ -75,12 +83,13 @@ impl Report<'_> {
 
     /// Returns the lines of the `Sentinel` section of `INFO`.
     pub(crate) fn info(&self) -> Vec<String> {
-        let (name, sentinels) = (self.name, self.topology.other_sentinels().count() + 1);
+        let (name, sentinels) = (self.name, self.topology.other_sentinel_count() + 1);
+        let replicas = self.topology.replicas().count();
         let (status, address) = self.master().map_or(("odown", String::new()), |master| ("ok", master.to_string()));
         vec![
             "sentinel_masters:1".into(),
             "sentinel_tilt:0".into(),
-            format!("master0:name={name},status={status},address={address},slaves=0,sentinels={sentinels}"),
+            format!("master0:name={name},status={status},address={address},slaves={replicas},sentinels={sentinels}"),
         ]
     }
 
@@ -95,12 +104,22 @@ impl Report<'_> {
         let more = [
             ("role-reported", "master".to_string()),
             ("config-epoch", self.topology.configuration().to_string()),
-            ("num-slaves", "0".to_string()),
-            ("num-other-sentinels", self.topology.other_sentinels().count().to_string()),
+            ("num-slaves", self.topology.replicas().count().to_string()),
+            ("num-other-sentinels", self.topology.other_sentinel_count().to_string()),
             ("quorum", self.topology.quorum().to_string()),
         ];
         instance(self.name.to_string(), master, "master", more)
     }
+}
+
+fn describe_replica(address: &Endpoint, master: &Endpoint) -> Frame {
+    let more = [
+        ("role-reported", "slave".to_string()),
+        ("master-link-status", "ok".to_string()),
+        ("master-host", master.host.clone()),
+        ("master-port", master.port.to_string()),
+    ];
+    instance(address.to_string(), address, "slave", more)
 }
 
 fn describe_sentinel((address, is_reachable): (&Endpoint, bool)) -> Frame {

@@ -28,13 +28,15 @@ pub(crate) enum Topic {
     Address,
     Master,
     Replicas,
+    /// The old name of `Replicas`.
+    Slaves,
     Sentinels,
     Quorum,
 }
 
 /// Returns the error for a command that the Sentinel port does not have.
 pub(crate) fn unknown(command: &str) -> String {
-    format!("ERR unknown command '{command}': this is the Sentinel port, which only names the master's address")
+    format!("ERR unknown command '{command}': this is the Sentinel port, which only names addresses")
 }
 
 /// Parses a request. The error is the reply.
@@ -68,7 +70,8 @@ fn query(arguments: &[Bytes]) -> Result<Query, String> {
         "help" => plain(Query::Help),
         "get-master-addr-by-name" => about(Topic::Address),
         "master" => about(Topic::Master),
-        "replicas" | "slaves" => about(Topic::Replicas),
+        "replicas" => about(Topic::Replicas),
+        "slaves" => about(Topic::Slaves),
         "sentinels" => about(Topic::Sentinels),
         "ckquorum" => about(Topic::Quorum),
         name if RECONFIGURING.contains(&name) => {

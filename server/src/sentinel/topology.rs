@@ -1,5 +1,6 @@
-//! Decides from a replica's view of the cluster which replica to name as the master.
+//! Decides from a replica's view of the cluster which replica to name as the master, and which to list beside it.
 
+use skink_engine::command::ClusterVersion;
 use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus, Role};
 use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
@@ -10,6 +11,7 @@ pub(crate) struct Topology {
     status: ClusterStatus,
     /// The replica's thread has hung for longer than clients should wait.
     is_hung: bool,
+    version: ClusterVersion,
 }
 
 impl Topology {
@@ -25,7 +27,7 @@ impl Topology {
                 it.condition = Condition::DiskFull;
             }
         }
-        Topology { status, is_hung: replica.keeps_clients_waiting().is_some() }
+        Topology { status, is_hung: replica.keeps_clients_waiting().is_some(), version: replica.engine().version() }
     }
 
     /// Returns the client address of the replica to name as the master, or `None` without a quorum.
@@ -47,6 +49,38 @@ impl Topology {
             Some(((accepts_writes, *leader == Some(id), is_current, id), &addresses.get(&id)?.client))
         });
         candidates.max_by_key(|(rank, _)| *rank).map(|(_, address)| address)
+    }
+
+    /// Returns the client addresses of the other replicas that serve reads, if there is a master.
+    ///
+    /// Clients check that these report the role of a replica. That takes a Sentinel port, and no member may still run
+    /// a release that always reports `master`.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = &Endpoint> {
+        let master = self.master().filter(|_| self.version >= ClusterVersion::V8);
+        let serving = self.members().filter(|it| matches!(it.condition, Condition::Serving | Condition::CatchingUp));
+        let addresses = serving.filter_map(|it| self.status.addresses.get(&it.replica));
+        let addresses = addresses.filter(|it| it.sentinel.is_some()).map(|it| &it.client);
+        addresses.filter(move |address| master.is_some_and(|master| master != *address))
+    }
+
+    /// Returns whether this replica is the master.
+    pub(crate) fn is_master(&self) -> bool {
+        self.master().is_some_and(|master| self.is_own(master))
+    }
+
+    /// Returns the master if this is one of its replicas, and nothing suggests that the master is about to change.
+    pub(crate) fn followed_master(&self) -> Option<&Endpoint> {
+        let follows = !self.is_electing() && self.replicas().any(|replica| self.is_own(replica));
+        self.master().filter(|master| follows && self.answers_clients(master))
+    }
+
+    fn is_own(&self, address: &Endpoint) -> bool {
+        self.status.addresses.get(&self.status.own).is_some_and(|own| own.client == *address)
+    }
+
+    /// Returns whether the replica with this client address is a reachable member.
+    pub(crate) fn reaches(&self, address: &Endpoint) -> bool {
+        self.replica_at(address).is_some_and(is_reachable)
     }
 
     /// Returns whether the leader is unreachable or shutting down, so that the master is about to change.
@@ -116,6 +150,13 @@ impl Topology {
         })
     }
 
+    /// Returns the number of other members that have a Sentinel port. One that has not connected yet counts too, or a
+    /// client that demands a number of sentinels would find no master after a restart while that member is down.
+    pub(crate) fn other_sentinel_count(&self) -> usize {
+        let others = self.members().filter(|member| member.replica != self.status.own);
+        others.filter(|it| self.status.addresses.get(&it.replica).is_none_or(|it| it.sentinel.is_some())).count()
+    }
+
     fn members(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.status.replicas.iter().filter(|replica| replica.condition != Condition::Removed)
     }
@@ -127,7 +168,7 @@ fn is_reachable(replica: &ReplicaStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterStatus, Condition, Endpoint, ReplicaStatus, Role, Topology};
+    use super::{ClusterStatus, ClusterVersion, Condition, Endpoint, ReplicaStatus, Role, Topology};
     use skink_engine::position::Instance;
     use skink_replication::paxos::ReplicaId;
     use skink_replication::types::address::Advertised;
@@ -148,7 +189,7 @@ mod tests {
         });
         let advertised = |port| Advertised {
             client: Endpoint { host: "host".into(), port },
-            sentinel: None,
+            sentinel: Some(Endpoint { host: "sentinel".into(), port }),
             terms: Default::default(),
         };
         let status = ClusterStatus {
@@ -162,7 +203,7 @@ mod tests {
             peer_overdue: Vec::new(),
             addresses: ids.into_iter().map(|id| (id, advertised(id.get().into()))).collect(),
         };
-        Topology { status, is_hung: false }
+        Topology { status, is_hung: false, version: ClusterVersion::V8 }
     }
 
     #[test]
@@ -190,5 +231,30 @@ mod tests {
         }
         let hung = Topology { is_hung: true, ..topology(1, [Serving; 3]) };
         assert!(hung.master().is_none() && hung.is_cut_off());
+    }
+
+    #[test]
+    fn followers_that_serve_are_replicas_from_version_8() {
+        use Condition::{CatchingUp, DiskFull, NoMajority, Serving, Stopped, Unreachable};
+        // The leader and the conditions; then the replicas, and the master that replica 1 follows.
+        let cases = [
+            (2, [Serving, Serving, CatchingUp], (vec![1, 3], Some(2))),
+            (1, [Serving, Serving, Stopped], (vec![2], None)),
+            (2, [Serving, Unreachable, Serving], (vec![1], None)),
+            (2, [DiskFull, Serving, Unreachable], (vec![], None)),
+            (2, [NoMajority, Unreachable, Serving], (vec![], None)),
+        ];
+        let view = |it: Topology| (it.replicas().map(|it| it.port).collect(), it.followed_master().map(|it| it.port));
+        for (leader, conditions, expected) in cases {
+            assert_eq!(view(topology(leader, conditions)), expected, "leader {leader}, {conditions:?}");
+        }
+        assert_eq!(view(Topology { version: ClusterVersion::V7, ..topology(2, [Serving; 3]) }), (vec![], None));
+    }
+
+    #[test]
+    fn member_that_has_not_connected_counts_as_a_sentinel() {
+        let mut topology = topology(1, [Condition::Serving, Condition::Serving, Condition::Unreachable]);
+        topology.status.addresses.pop_last();
+        assert_eq!((topology.other_sentinels().count(), topology.other_sentinel_count()), (1, 2));
     }
 }

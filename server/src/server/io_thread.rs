@@ -4,12 +4,13 @@ use super::listener::Accepted;
 use crate::activity::blocking;
 use crate::activity::clients::Client;
 use crate::activity::health::HealthReports;
+use crate::config::SentinelAuth;
 use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIME, FINISHING_TIME};
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext, deliveries};
 use crate::context::ServerContext;
 use crate::net::admission::Slot;
-use crate::net::socket::Socket;
+use crate::net::socket::{Admits, Socket};
 use crate::observability::alarms;
 use crate::proxy::Proxy;
 use crate::sentinel::{Sentinel, cut_off_refusal, cut_off_uncertainty};
@@ -52,13 +53,20 @@ pub fn run(
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
             let reports = HealthReports::start(Arc::clone(&server.replica));
             let (shared, broker_reports) = (Arc::clone(&server), reports.clone());
-            tokio::task::spawn_local(async move { shared.broker.run(&shared.replica, broker_reports).await });
+            tokio::task::spawn_local(async move {
+                shared
+                    .broker
+                    .run(&shared.replica, broker_reports, |inquiry| shared.master_clients().answer(inquiry))
+                    .await
+            });
             let shared = Arc::clone(&server);
             tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica, reports).await });
             // A standalone server is always the master.
             if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
-                let server = Arc::clone(&server);
-                tokio::task::spawn_local(async move { sentinel.watch(&server.replica, &server.clients).await });
+                let shared = Arc::clone(&server);
+                tokio::task::spawn_local(async move { sentinel.watch(&shared.replica, &shared.clients).await });
+                let shared = Arc::clone(&server);
+                tokio::task::spawn_local(async move { shared.master_clients().follow_subscriptions().await });
             }
         }
         let proxies = server.config.effective_io_threads();
@@ -121,9 +129,15 @@ async fn serve(
     slot: Rc<Slot>,
     client: Arc<Client>,
 ) {
+    let ServerContext { tls, access, .. } = context.server.as_ref();
+    let admits = match &sentinel {
+        Some(sentinel) if sentinel.auth == SentinelAuth::Optional => Admits::Anyone,
+        _ if access.requires_login() => Admits::Users,
+        _ => Admits::Anonymous,
+    };
     let opened = tokio::select! {
         biased;
-        opened = Socket::open(socket, context.server.tls.as_ref(), context.server.access.requires_login()) => opened,
+        opened = Socket::open(socket, tls.as_ref(), admits) => opened,
         () = context.drain.begun() => return,
     };
     match opened {

@@ -23,7 +23,7 @@ pub use members::NewMember;
 
 use clap::{Args, ValueEnum};
 use members::Members;
-use sentinel::SentinelName;
+use sentinel::{SentinelAuth, SentinelName};
 use serde::Deserialize;
 use skink_engine::command::HIGHEST_MAX_VALUE_LEN;
 use skink_replication::constants::timeouts::MAX_SCRIPT_TIMEOUT;
@@ -62,6 +62,9 @@ pub struct Settings {
     /// host of --advertise]
     #[arg(long, value_name = "HOST:PORT")]
     pub sentinel_advertise: Option<PeerAddress>,
+    /// Whether clients must log in to the Sentinel port; data always needs the password [default: required]
+    #[arg(long, value_name = "MODE")]
+    pub sentinel_auth: Option<SentinelAuth>,
     /// File of users and their permissions, in Redis's ACL format; this or --password-file is required unless --listen
     /// is a loopback address
     #[arg(long, value_name = "FILE")]
@@ -100,7 +103,8 @@ pub struct Settings {
     #[arg(long, value_name = "MS")]
     pub script_timeout_ms: Option<Bounded<10, { MAX_SCRIPT_TIMEOUT.as_millis() as u32 }>>,
     /// Lists that are job queues: an element popped from one returns if a failure may have lost it; replaces the
-    /// default patterns, or `off` for none [default: queue:*,rq:queue:*,celery*]
+    /// default patterns, or `off` for none [default: the queues of Sidekiq, Resque, RQ, Celery, Huey, Django Q, Taskiq,
+    /// Machinery and Yii]
     #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
     pub redeliver: Option<Vec<String>>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
@@ -273,6 +277,7 @@ impl Settings {
             sentinel_listen,
             sentinel_name,
             sentinel_advertise,
+            sentinel_auth,
             acl_file,
             password_file,
             tls_cert,
@@ -306,6 +311,7 @@ impl Settings {
             sentinel_listen: sentinel_listen.or(other.sentinel_listen),
             sentinel_name: sentinel_name.or(other.sentinel_name),
             sentinel_advertise: sentinel_advertise.or(other.sentinel_advertise),
+            sentinel_auth: sentinel_auth.or(other.sentinel_auth),
             acl_file: acl_file.or(other.acl_file),
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),

@@ -8,6 +8,7 @@ use crate::client::show::{self, ReplicaRow};
 use crate::client::{Access, Client, ClientError, ErrorCode, Reply, Timeouts};
 use crate::terminal::sanitize::sanitize;
 use skink_engine::key::Space;
+use skink_server::redis::CLIENT_IDS_PER_REPLICA;
 use skink_server::statement::survey::{Subject, Survey};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -168,7 +169,12 @@ fn clients(client: &mut Client) -> Result<Vec<Row>, Failure> {
         let fields = line.split(' ').filter_map(|field| field.split_once('='));
         fields.map(|(name, value)| (name.into(), value.into())).collect()
     };
-    Ok(text(client, &[b"CLIENT", b"LIST"])?.lines().map(row).collect())
+    let mut rows: Vec<Row> = text(client, &[b"CLIENT", b"LIST"])?.lines().map(row).collect();
+    // After its own clients, the Sentinel master lists those that former masters still have.
+    let replica = |row: &Row| Some(str::from_utf8(row.get("id")?).ok()?.parse::<u64>().ok()? / CLIENT_IDS_PER_REPLICA);
+    let own = rows.first().and_then(replica);
+    rows.retain(|row| replica(row) == own);
+    Ok(rows)
 }
 
 fn observe(client: &mut Client, duration: Duration, interest: &Weak<()>, tally: &mut hot::Tally) -> Result<(), String> {

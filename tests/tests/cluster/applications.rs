@@ -6,6 +6,7 @@ mod example;
 mod frameworks;
 mod job_queues;
 mod program;
+mod sentinel_options;
 mod writer;
 
 use crate::SMALL;

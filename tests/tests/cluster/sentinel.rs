@@ -3,6 +3,7 @@
 use crate::SMALL;
 use redis::sentinel::{SentinelClient, SentinelServerType};
 use skink_tests::cluster::{PATIENCE, REPLICAS, others, wait_until};
+use skink_tests::server::run;
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Certificates, Cluster, Watchdog, Wire};
 use std::collections::BTreeMap;
@@ -25,11 +26,26 @@ fn master_of(cluster: &Cluster, replicas: &[usize]) -> usize {
     cluster.leader_of(replicas)
 }
 
-/// Returns the flags of the other sentinels, by address.
+/// Waits until the other replicas report their role, and all sentinels list them. Returns the master.
+pub fn settled_master(cluster: &Cluster) -> usize {
+    let has_settled = || {
+        let followers = others(master_of(cluster, &REPLICAS));
+        followers.iter().all(|follower| cluster.wire(*follower).say("ROLE").contains("slave"))
+            && REPLICAS.iter().all(|replica| listed(cluster, *replica, "slaves").len() == 2)
+    };
+    wait_until("the replicas to be listed", has_settled, || format!("{:?}", listed(cluster, 1, "slaves")));
+    cluster.leader()
+}
+
 fn other_sentinels(cluster: &Cluster, replica: usize) -> BTreeMap<String, String> {
+    listed(cluster, replica, "sentinels")
+}
+
+/// Returns the flags of the servers that a subcommand of `SENTINEL` lists, by address.
+fn listed(cluster: &Cluster, replica: usize, subcommand: &str) -> BTreeMap<String, String> {
     let client = redis::Client::open(format!("redis://{}", cluster.addresses().sentinel(replica))).unwrap();
     let all: Vec<BTreeMap<String, String>> =
-        redis::cmd("SENTINEL").arg(&["sentinels", "skink"]).query(&mut client.get_connection().unwrap()).unwrap();
+        redis::cmd("SENTINEL").arg(&[subcommand, "skink"]).query(&mut client.get_connection().unwrap()).unwrap();
     all.iter().map(|it| (format!("{}:{}", it["ip"], it["port"]), it["flags"].clone())).collect()
 }
 
@@ -123,6 +139,76 @@ fn switch_is_published_when_the_leader_hangs() {
     assert!(push.starts_with(">4\r\n$8\r\npmessage\r\n$6\r\n+s[l]*\r\n$6\r\n+slave\r\n"), "{push}");
     cluster.server(old).resume();
     master_of(&cluster, &REPLICAS);
+}
+
+#[test]
+#[ignore = "runs alone: an election would change the roles"]
+fn followers_are_replicas_while_they_serve() {
+    let _watchdog = Watchdog::minutes(5, "followers_are_replicas_while_they_serve");
+    let mut cluster = Cluster::start_with_sentinels(SMALL);
+    let (master, addresses) = (settled_master(&cluster), cluster.addresses());
+    let [failing, staying] = others(master)[..] else { unreachable!("there are three replicas") };
+    let words = |replica| addresses.client(replica).replace(':', " ");
+    let mut wire = cluster.wire(staying);
+    let role = format!("*5 slave {} connected", addresses.client(master).replace(':', " :"));
+    wire.exchange("ROLE; SET k v", &format!("{role}; +OK"));
+    assert!(wire.say("INFO").contains("role:slave"));
+    // Clients in standalone mode look here for a server that accepts writes.
+    assert!(wire.say("INFO replication").contains("role:master") && wire.say("HELLO 2").contains("master"));
+    assert!(cluster.wire(master).say("INFO").contains("role:master"));
+    let urls = vec![format!("redis://{}", addresses.sentinel(master))];
+    let mut client = SentinelClient::build(urls, "skink".to_string(), None, SentinelServerType::Replica).unwrap();
+    assert_eq!(redis::Cmd::get("k").query(&mut client.get_connection().unwrap()), Ok("v".to_string()));
+
+    let mut subscriber = sentinel(&cluster, master);
+    subscriber.exchange("PSUBSCRIBE ?sdown", "*3");
+    let event = format!("slave {} {} @ skink {}", addresses.client(failing), words(failing), words(master));
+    cluster.kill9(failing);
+    subscriber.exchange("", &format!("*4 pmessage ?sdown +sdown {event}"));
+    assert_eq!(listed(&cluster, master, "replicas"), [(addresses.client(staying), "slave".into())].into());
+    cluster.restart(failing);
+    subscriber.exchange("", &format!("*4 pmessage ?sdown -sdown {event}"));
+}
+
+#[test]
+#[ignore = "runs alone: another election would make more clients the master's"]
+fn clients_of_the_master_see_each_other_after_an_election() {
+    let _watchdog = Watchdog::minutes(5, "clients_of_the_master_see_each_other_after_an_election");
+    let cluster = Cluster::start_with_sentinels(SMALL);
+    let old = settled_master(&cluster);
+    let [mut worker, mut subscriber, mut dashboard] = [(); 3].map(|()| cluster.wire(old));
+    worker.exchange("CLIENT SETNAME worker; CLIENT ID; BLPOP jobs 0", "+OK");
+    let id = worker.words().replace(':', "");
+    subscriber.exchange("SUBSCRIBE news; PSUBSCRIBE n*", "*3; *3");
+    cluster.server(old).pause();
+    cluster.leader_of(&others(old));
+    cluster.server(old).resume();
+    let new = settled_master(&cluster);
+    assert_ne!(new, old);
+    let [mut newcomer, mut bystander] = [new, old].map(|replica| cluster.wire(replica));
+    newcomer.exchange("CLIENT SETNAME newcomer", "+OK");
+    bystander.exchange("CLIENT SETNAME bystander", "+OK");
+
+    let names = |wire: &mut Wire| {
+        let list = wire.say("CLIENT LIST");
+        ["worker", "newcomer", "bystander"].map(|name| list.matches(&format!(" name={name} ")).count())
+    };
+    assert_eq!([&mut newcomer, &mut dashboard, &mut bystander].map(names), [[1, 1, 0], [1, 1, 1], [1, 0, 1]]);
+    let shown = run(["shell", "--connect", &cluster.addresses().client(new), "-c", "SHOW CLIENTS"]).text;
+    assert_eq!(shown.matches("worker").count(), 1, "{shown}");
+    let count = || cluster.wire(new).say("PUBLISH news hello");
+    wait_until("the subscriptions to count", || count() == ":2\\r\\n", count);
+    subscriber.exchange("", "*3 message news hello");
+
+    newcomer.exchange(&format!("CLIENT UNBLOCK {id} ERROR"), ":1");
+    worker.exchange("", "-UNBLOCKED");
+    let address = bystander.stream().local_addr().unwrap();
+    newcomer.exchange(&format!("CLIENT KILL {address}; CLIENT KILL ID {id}"), "-ERR No such client; :1");
+    assert_eq!(worker.rest(), b"");
+    newcomer.exchange("CLIENT KILL TYPE pubsub", ":1");
+    wait_until("the subscriptions to end", || count() == ":0\\r\\n", count);
+    dashboard.exchange("CLIENT KILL TYPE normal SKIPME no", ":");
+    assert_eq!((dashboard.rest(), newcomer.rest()), (vec![], vec![]));
 }
 
 #[test]

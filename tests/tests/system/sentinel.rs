@@ -29,17 +29,20 @@ fn check(wire: &mut Wire, script: &[(&str, &str)]) {
 fn names_the_advertised_address_in_both_protocols() {
     let _watchdog = Watchdog::minutes(5, "names_the_advertised_address_in_both_protocols");
     let (mut server, address) = start(&["--sentinel-name", "orders", "--advertise", "[fd00::1]:7000"]);
-    for (version, null, map) in [(2, "*-1", "*20"), (3, "_", "%10")] {
+    for (version, null, map, replica_map) in [(2, "*-1", "*20", "*18"), (3, "_", "%10", "%9")] {
         let mut wire = Wire::connect(&address);
         assert!(wire.say(&format!("HELLO {version}")).contains("mode\\r\\n$8\\r\\nsentinel"));
         let master = format!("{map} $4 name $6 orders $2 ip $7 fd00::1 $4 port $4 7000 $5 runid $40 ");
+        let replica = format!("{replica_map} $4 name $14 [fd00::1]:7000 $2 ip $7 fd00::1 $4 port $4 7000 ");
         let script = [
+            ("AUTH unneeded", "+OK"),
+            ("SELECT 3", "+OK"),
             ("sentinel GET-MASTER-ADDR-BY-NAME orders", "*2 $7 fd00::1 $4 7000"),
             ("SENTINEL get-master-addr-by-name skink", null),
             ("SENTINEL master orders", &master),
             ("SENTINEL masters", &format!("*1 {master}")),
             ("SENTINEL master skink", "-ERR No such master with that name"),
-            ("SENTINEL replicas orders", "*0"),
+            ("SENTINEL replicas orders", &format!("*1 {replica}")),
             ("SENTINEL slaves orders", "*0"),
             ("SENTINEL sentinels orders", "*0"),
             ("SENTINEL myid", "$40 "),
@@ -117,7 +120,8 @@ fn restricted_user_logs_in_and_finds_the_master() {
     let (server, address) = start(&["--acl-file", users.path().to_str().unwrap()]);
     let mut wire = Wire::connect(&address);
     for line in ["SENTINEL masters", "SUBSCRIBE a", "INFO", "ROLE", "PING", "HELLO 3"] {
-        check(&mut wire, &[(line, "-NOAUTH")]);
+        let reply = wire.say(line);
+        assert!(reply.starts_with("-NOAUTH ") && reply.contains("--sentinel-auth optional"), "{line}: {reply}");
     }
     let script = [
         ("AUTH app wrong", "-WRONGPASS"),
@@ -139,6 +143,78 @@ fn restricted_user_logs_in_and_finds_the_master() {
     std::fs::write(&users, admin).unwrap();
     check(&mut server.wire(), &[("AUTH admin admin", "+OK"), ("ACL LOAD", "+OK")]);
     assert_eq!(wire.rest(), b"", "a removed user loses its subscription");
+}
+
+/// Starts a server whose Sentinel port does not need its password, `the-password-of-tests`.
+fn start_open(options: &[&str]) -> (Server, String, tempfile::NamedTempFile) {
+    let passwords = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&passwords, "the-password-of-tests\n").unwrap();
+    let open = ["--sentinel-auth", "optional", "--password-file", passwords.path().to_str().unwrap()];
+    let (server, address) = start(&[options, &open].concat());
+    (server, address, passwords)
+}
+
+#[test]
+fn client_with_one_password_finds_the_master_if_auth_is_optional() {
+    let _watchdog = Watchdog::minutes(5, "client_with_one_password_finds_the_master_if_auth_is_optional");
+    let (server, address, _passwords) = start_open(&[]);
+    // What SeaweedFS sends through go-redis.
+    let mut wire = Wire::connect(&address);
+    wire.exchange("hello 3; client setinfo LIB-NAME go-redis(,go1.25); client setinfo LIB-VER 9", "%6; +OK; +OK");
+    let master = format!("*2 {}", server.address().replace(':', " "));
+    wire.exchange("sentinel get-master-addr-by-name skink; sentinel sentinels skink", &format!("{master}; *0"));
+    wire.exchange("subscribe +switch-master +replica-reconf-done; ping", ">3; >3; +PONG");
+    let mut data = server.wire();
+    data.exchange("get /a; hello 3 auth default the-password-of-tests", "-NOAUTH; %7");
+    data.exchange("set /a entry; zadd /\0 nx 0 a; zrangebylex /\0 - + limit 0 9; del /a", "+OK; :1; *1 a; :1");
+    data.exchange("CONFIG GET sentinel_auth", "%1 sentinel_auth optional");
+
+    wire.exchange("AUTH wrong; HELLO 3 AUTH nobody wrong; GET k; CLIENT LIST", "+OK; %6; -ERR; -ERR");
+    let info = wire.say("INFO everything");
+    let fields: Vec<_> = info.split("\\r\\n").filter_map(|line| Some(line.split_once(':')?.0)).collect();
+    assert_eq!(fields, ["redis_version", "redis_mode", "sentinel_masters", "sentinel_tilt", "master0"]);
+    wire.exchange("AUTH the-password-of-tests", "+OK");
+    assert!(wire.say("INFO").contains("connected_clients:"));
+}
+
+#[test]
+fn strangers_cannot_keep_clients_from_an_open_sentinel() {
+    let _watchdog = Watchdog::minutes(5, "strangers_cannot_keep_clients_from_an_open_sentinel");
+    let (server, address, _passwords) = start_open(&[]);
+    server.wire().exchange("AUTH the-password-of-tests; CONFIG SET maxclients 2", "+OK; +OK");
+    let [mut user, mut stranger] = [(); 2].map(|()| Wire::connect(&address));
+    user.exchange("AUTH the-password-of-tests; SUBSCRIBE +switch-master", "+OK; *3");
+    stranger.exchange(&format!("AUTH wrong; PSUBSCRIBE {}", "*".repeat(49)), "+OK; -ERR a connection may");
+    (0..16).for_each(|number| stranger.exchange(&format!("PSUBSCRIBE {number}*"), "*3"));
+    stranger.exchange("SUBSCRIBE more", "-ERR a connection may");
+    Wire::connect(&address).exchange("SENTINEL masters", "*1");
+    assert_eq!(stranger.rest(), b"");
+    user.exchange("PING", "*2 pong");
+}
+
+#[test]
+fn open_sentinel_accepts_plain_text_but_checks_no_password_in_it() {
+    let _watchdog = Watchdog::minutes(5, "open_sentinel_accepts_plain_text_but_checks_no_password_in_it");
+    let certificates = Certificates::create();
+    let [certificate, ca] = ["server.pem", "ca.pem"].map(|name| certificates.path(name));
+    let (server, address, _passwords) = start_open(&["--tls-cert", &certificate, "--tls-client-ca", &ca]);
+    let mut wire = Wire::connect(&address);
+    wire.exchange("SENTINEL masters; AUTH the-password-of-tests", "*1; +OK");
+    assert!(!wire.say("INFO").contains("connected_clients"));
+    server.wire().exchange("PING", "-ERR this server requires TLS");
+}
+
+#[test]
+fn remote_sentinel_port_keeps_a_reload_from_removing_the_password() {
+    let _watchdog = Watchdog::minutes(5, "remote_sentinel_port_keeps_a_reload_from_removing_the_password");
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&users, "user default on >secret ~* +@all\n").unwrap();
+    let server = Server::start(&["--sentinel-listen", "0.0.0.0:0", "--acl-file", users.path().to_str().unwrap()]);
+    let mut wire = server.wire();
+    wire.exchange("AUTH secret", "+OK");
+    std::fs::write(&users, "user default on nopass ~* +@all\n").unwrap();
+    let reply = wire.say("ACL LOAD");
+    assert!(reply.starts_with("-ERR") && reply.contains("needs no password"), "{reply}");
 }
 
 #[test]
@@ -191,6 +267,8 @@ fn invalid_settings_are_explained() {
     let cases = [
         ("--sentinel-listen 0.0.0.0:0", "0.0.0.0:0 is reachable from other machines"),
         ("--sentinel-name a", "--sentinel-name needs --sentinel-listen"),
+        ("--sentinel-auth optional", "--sentinel-auth needs --sentinel-listen"),
+        ("--sentinel-listen 0.0.0.0:0 --sentinel-auth optional", "0.0.0.0:0 is reachable from other machines"),
         ("--sentinel-advertise a:1", "--sentinel-advertise needs --sentinel-listen"),
         ("--sentinel-listen 127.0.0.1:0 --sentinel-name a,b", "a master name has 1 to 128"),
         ("--advertise 0.0.0.0:1", "--advertise 0.0.0.0:1 is a wildcard"),

@@ -127,7 +127,7 @@ pub(crate) struct Registry {
     message_bytes: usize,
 }
 
-fn kind_of(message: &Publish) -> Kind {
+pub(super) fn kind_of(message: &Publish) -> Kind {
     if message.is_sharded { Kind::Shard } else { Kind::Channel }
 }
 

@@ -1,4 +1,5 @@
-//! `PUBSUB`: asks every reachable replica about its subscriptions, and adds up the answers.
+//! `PUBSUB`: asks every reachable replica about its subscriptions, and adds up the answers. The inquiries about
+//! the master's clients take the same route, as opaque bytes.
 //!
 //! A note between replicas is the postcard encoding of [`Note`], so changing that type needs a new wire version.
 
@@ -15,14 +16,14 @@ use skink_replication::runtime::{Replica, RequestClock};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 /// The time after which a replica that has not answered is left out.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a survey checks whether to keep waiting for a replica.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The most bytes in a question or in one replica's answer.
-const MAX_NOTE_BYTES: usize = 8 << 20;
+pub(crate) const MAX_NOTE_BYTES: usize = 8 << 20;
 /// The most surveys in progress outside script rounds, which bounds the memory of their notes.
 const MAX_SURVEYS: usize = 16;
 /// The number and the bytes of unhandled notes at which further ones are dropped.
@@ -41,6 +42,9 @@ type Answer = Option<BTreeMap<Bytes, u32>>;
 pub(super) enum Note {
     Question(u64, Question),
     Answer(u64, Answer),
+    /// From cluster version 8, as is its answer.
+    Inquiry(u64, Bytes),
+    Findings(u64, Bytes),
 }
 
 impl Note {
@@ -52,7 +56,7 @@ impl Note {
 /// The questions that wait for the answer of a peer, and the unhandled notes of peers.
 pub(super) struct Surveys {
     permits: Semaphore,
-    waiting: Mutex<HashMap<(ReplicaId, u64), oneshot::Sender<Answer>>>,
+    waiting: Mutex<HashMap<(ReplicaId, u64), oneshot::Sender<Note>>>,
     received: Mutex<VecDeque<(ReplicaId, Bytes)>>,
     has_received: Notify,
 }
@@ -73,15 +77,15 @@ impl Surveys {
         }
     }
 
-    /// Sends a question to the reachable peers that are awaited.
+    /// Sends the note that `question` makes from an ID to the reachable peers that are awaited.
     fn send(
         &self,
         replica: &Replica,
-        question: &Question,
+        question: impl FnOnce(u64) -> Note,
         mut is_awaited: impl FnMut(ReplicaId) -> bool,
-    ) -> Vec<(ReplicaId, oneshot::Receiver<Answer>)> {
+    ) -> Vec<(ReplicaId, oneshot::Receiver<Note>)> {
         let (status, id) = (replica.status(), rand::random());
-        let note = Note::Question(id, question.clone()).encode();
+        let note = question(id).encode();
         let mut waiting = self.waiting.lock();
         waiting.retain(|_, sender| !sender.is_closed());
         let ask = |peer| {
@@ -146,6 +150,20 @@ impl Broker {
         self.gather(replica, question, is_awaited).await
     }
 
+    /// Sends an inquiry to the reachable peers, and returns the answers that arrive in time. Operators need this most
+    /// when requests are stuck, so the time is not that of the request clock.
+    pub(crate) async fn inquire(&self, replica: &Replica, inquiry: Bytes) -> Vec<Bytes> {
+        let (deadline, mut answers) = (tokio::time::Instant::now() + SURVEY_TIMEOUT, Vec::new());
+        let Ok(_permit) = timeout_at(deadline, self.surveys.permits.acquire()).await else { return answers };
+        let fits = inquiry.len() <= MAX_NOTE_BYTES;
+        for (_, answer) in self.surveys.send(replica, |id| Note::Inquiry(id, inquiry), |_| fits) {
+            if let Ok(Ok(Note::Findings(_, bytes))) = timeout_at(deadline, answer).await {
+                answers.push(bytes);
+            }
+        }
+        answers
+    }
+
     /// Adds up the answers. `is_awaited` is called before a peer is asked, and regularly until it has answered.
     async fn gather(
         &self,
@@ -154,8 +172,8 @@ impl Broker {
         mut is_awaited: impl FnMut(ReplicaId) -> bool,
     ) -> Frame {
         let Some(mut total) = self.answer(&question).await else { return Frame::error(TOO_LARGE) };
-        for (peer, answer) in self.surveys.send(replica, &question, &mut is_awaited) {
-            let Some(answer) = receive_while(answer, || is_awaited(peer)).await else { continue };
+        for (peer, answer) in self.surveys.send(replica, |id| Note::Question(id, question.clone()), &mut is_awaited) {
+            let Some(Note::Answer(_, answer)) = receive_while(answer, || is_awaited(peer)).await else { continue };
             let Some(counts) = answer else { return Frame::error(TOO_LARGE) };
             for (name, count) in counts {
                 total.entry(name).and_modify(|sum| *sum = sum.saturating_add(count)).or_insert(count);
@@ -201,25 +219,26 @@ impl Broker {
     }
 
     /// Handles the notes of peers, until the event loop ends.
-    pub(super) async fn handle_notes(&self, replica: &Replica) {
+    pub(super) async fn handle_notes(&self, replica: &Replica, answer: impl Fn(&[u8]) -> Bytes) {
         loop {
             let next = self.surveys.received.lock().pop_front();
             match next {
-                Some((peer, note)) => self.on_note(replica, peer, &note).await,
+                Some((peer, note)) => self.on_note(replica, peer, &note, &answer).await,
                 None => self.surveys.has_received.notified().await,
             }
             tokio::task::yield_now().await;
         }
     }
 
-    async fn on_note(&self, replica: &Replica, peer: ReplicaId, bytes: &[u8]) {
+    async fn on_note(&self, replica: &Replica, peer: ReplicaId, bytes: &[u8], answer: impl Fn(&[u8]) -> Bytes) {
         match postcard::from_bytes(bytes) {
             Ok(Note::Question(id, question)) => {
                 replica.send_note(peer, Note::Answer(id, self.answer(&question).await).encode());
             }
-            Ok(Note::Answer(id, answer)) => {
+            Ok(Note::Inquiry(id, inquiry)) => replica.send_note(peer, Note::Findings(id, answer(&inquiry)).encode()),
+            Ok(note @ (Note::Answer(id, _) | Note::Findings(id, _))) => {
                 if let Some(sender) = self.surveys.waiting.lock().remove(&(peer, id)) {
-                    drop(sender.send(answer));
+                    drop(sender.send(note));
                 }
             }
             Err(error) => tracing::debug!(%peer, %error, "ignored an undecodable note"),

@@ -144,4 +144,6 @@ fn notes_keep_their_encoding() {
     assert_eq!(question(Question::Subscribers(Shard, vec!["a".into()]))[..], [0, 7, 1, 2, 1, 1, b'a']);
     assert_eq!(question(Question::PatternCount)[..], [0, 7, 2]);
     assert_eq!(Note::Answer(7, Some([("a".into(), 5)].into())).encode()[..], [1, 7, 1, 1, 1, b'a', 5]);
+    assert_eq!(Note::Inquiry(7, "a".into()).encode()[..], [2, 7, 1, b'a']);
+    assert_eq!(Note::Findings(7, "a".into()).encode()[..], [3, 7, 1, b'a']);
 }

@@ -26,7 +26,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_UNAUTHENTICATED_OUTPUT: usize = 4 << 10;
 
-pub(crate) const NO_AUTH: &str = "NOAUTH Authentication required.";
+const NO_AUTH: &str = "NOAUTH Authentication required.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. \
                            Are you sure your configuration is correct?";
 

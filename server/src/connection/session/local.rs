@@ -90,10 +90,7 @@ impl Local<'_> {
                 name => Frame::bulk(Bytes::copy_from_slice(name)),
             },
             R::ClientInfo => Frame::bulk(self.client.describe()),
-            R::ClientList(filter) => {
-                let clients = self.server.clients.matching(&filter, self.client);
-                Frame::bulk(clients.iter().map(|client| client.describe()).collect::<String>())
-            }
+            R::ClientList(filter) => Frame::bulk(self.server.clients.list(&filter, self.client)),
         }
     }
 }

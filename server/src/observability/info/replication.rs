@@ -8,19 +8,37 @@ use crate::resp::Frame;
 use crate::statement::show::{ReplicaRow, to_table};
 use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus};
 use skink_replication::runtime::ClusterOptions;
+use skink_replication::types::address::Endpoint;
 use skink_replication::types::alarm::AlarmSet;
 use std::path::PathBuf;
 
-/// The role reported to Redis clients. Every replica accepts writes, so clients looking for a master must accept any.
+/// The role in `HELLO` and `INFO replication`, by which clients look for a server that accepts writes. Every replica
+/// does. Only the checks of Sentinel clients, [`role`] and [`follower_role`], can report another one.
 pub(crate) const REDIS_ROLE: &str = "master";
 
 fn is_connected(replica: &ReplicaStatus) -> bool {
     !matches!(replica.condition, Condition::Unreachable | Condition::Stopped)
 }
 
-/// The reply to `ROLE`, in Redis' form.
-pub(crate) fn role() -> Frame {
-    Frame::Array(vec![Frame::bulk(REDIS_ROLE), Frame::Integer(0), Frame::Array(Vec::new())])
+/// The reply to `ROLE`, in Redis' form, given the master that this server follows.
+pub(crate) fn role(master: Option<Endpoint>) -> Frame {
+    Frame::Array(match master {
+        None => vec![Frame::bulk(REDIS_ROLE), Frame::Integer(0), Frame::Array(Vec::new())],
+        Some(Endpoint { host, port }) => {
+            let port = Frame::Integer(port.into());
+            vec![Frame::bulk("slave"), Frame::bulk(host), port, Frame::bulk("connected"), Frame::Integer(0)]
+        }
+    })
+}
+
+/// The fields that replace `role` in `INFO` without arguments, which is how ioredis checks a replica.
+pub(super) fn follower_role(master: Endpoint) -> Fields {
+    vec![
+        ("role", "slave".to_string()),
+        ("master_host", master.host),
+        ("master_port", master.port.to_string()),
+        ("master_link_status", "up".to_string()),
+    ]
 }
 
 /// Returns whether this replica is still executing or fetching the commands that it missed.

@@ -57,7 +57,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Returns the last checkpoint's time.",
         |_| Ok(ServerQuery::LastSave.into()),
     ),
-    // Sentinel clients check the role of the master, and the reply is constant.
+    // Sentinel clients check the role of a server, which reveals no data.
     row(V0_2, "role", 1, ANY_TIME.and(Flags::FAST).and(Flags::SENTINEL).and(Flags::ANY_USER))
         .runs(LOCAL, "Returns the replication role.", |_| Ok(ServerQuery::Role.into()))
         .in_categories(&["admin", "fast", "dangerous"]),

@@ -3,14 +3,19 @@
 use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
 use crate::redis::error::{invalid, quote};
 use crate::redis::table::Requested;
-use crate::redis::{AdminRequest, ConnectionRequest, LocalRequest, RequestError};
+use crate::redis::{ConnectionRequest, LocalRequest, RequestError};
 use crate::resp::parse_integer;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Selects the connections that meet all of these conditions. The default selects every connection.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// In a cluster with Sentinel ports, a client's ID divided by this is the ID of its replica. Elsewhere it is 0.
+pub const CLIENT_IDS_PER_REPLICA: u64 = 1_000_000_000_000;
+
+/// Selects the connections that meet all of these conditions. The default selects every connection. Its encoding is
+/// part of the peer protocol.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClientFilter {
     /// The connection has one of these IDs.
     pub ids: Option<BTreeSet<u64>>,
@@ -29,7 +34,7 @@ pub struct ClientFilter {
 }
 
 /// The type of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientType {
     /// It has no subscriptions.
     Normal,
@@ -86,7 +91,7 @@ pub(super) fn unblock(mut reader: ArgumentReader) -> Requested {
             .ok_or(invalid("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"))?,
         _ => return Err(invalid("unknown subcommand or wrong number of arguments for 'unblock'. Try CLIENT HELP.")),
     };
-    Ok(AdminRequest::ClientUnblock { id: id?.max(0) as u64, with_error }.into())
+    Ok(ConnectionRequest::ClientUnblock { id: id?.max(0) as u64, with_error })
 }
 
 fn positive(text: &[u8], name: &'static str) -> Result<u64, RequestError> {

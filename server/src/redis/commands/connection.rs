@@ -34,7 +34,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row(V0_2, "auth [username] password", -2, BEFORE_AUTH)
         .runs(LOGIN, "Authenticates the connection.", auth)
         .with_secrets(Secrets::From(1)),
-    row(V0_2, "select index", 2, ANY_TIME.and(Flags::SELECTS_DATABASE)).runs(
+    row(V0_2, "select index", 2, ANY_TIME.and(Flags::SELECTS_DATABASE).and(Flags::SENTINEL)).runs(
         LOCAL.in_scripts(),
         "Selects a database, from 0 to 15.",
         select,
@@ -90,8 +90,8 @@ const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
     row(V0_2, "client|info", 2, ANY_TIME)
         .runs(REPORT, "Describes this connection.", |_| Ok(LocalRequest::ClientInfo.into())),
     row(V0_2, "client|list [TYPE type|ID id [id ...]]", -2, ADMIN.and(Flags::UNAUDITED)).runs(
-        REPORT,
-        "Describes this replica's client connections.",
+        AFTER_ALL.in_multi(InMulti::QueuedWithLongReply),
+        "Describes the client connections.",
         clients::list,
     ),
     row(
@@ -101,9 +101,9 @@ const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
         -3,
         ADMIN,
     )
-    .runs(AT_ONCE, "Closes the client connections that match all filters.", clients::kill),
+    .runs(AFTER_ALL, "Closes the client connections that match all filters.", clients::kill),
     row(V0_3, "client|unblock id [TIMEOUT|ERROR]", -3, ADMIN).runs(
-        AT_ONCE,
+        AFTER_ALL,
         "Ends a client's wait in a blocking command.",
         clients::unblock,
     ),

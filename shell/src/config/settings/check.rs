@@ -308,9 +308,11 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
             listen: listen.get(),
             name: settings.sentinel_name.unwrap_or_default().get(),
             advertise: advertised("--sentinel-advertise", settings.sentinel_advertise.as_ref())?,
+            auth: settings.sentinel_auth.unwrap_or_default().into(),
         }),
         None if settings.sentinel_name.is_some() => return Err(SettingsError::NoSentinel("--sentinel-name")),
         None if settings.sentinel_advertise.is_some() => return Err(SettingsError::NoSentinel("--sentinel-advertise")),
+        None if settings.sentinel_auth.is_some() => return Err(SettingsError::NoSentinel("--sentinel-auth")),
         None => None,
     };
     let sentinel_listen = config.sentinel.as_ref().map(|sentinel| sentinel.listen);

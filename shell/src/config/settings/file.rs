@@ -166,6 +166,7 @@ advertise = "a:7379"
 sentinel_listen = "0.0.0.0:27379"
 sentinel_name = "orders"
 sentinel_advertise = "a:27379"
+sentinel_auth = "optional"
 acl_file = "a"
 password_file = "p"
 tls_cert = "c"
@@ -233,7 +234,7 @@ request_timeout_ms = 250
                      --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
                      --advertise a:7379 --sentinel-listen 0.0.0.0:27379 --sentinel-name orders \
-                     --sentinel-advertise a:27379 --redeliver a*,b --redeliver c \
+                     --sentinel-advertise a:27379 --sentinel-auth optional --redeliver a*,b --redeliver c \
                      --script-timeout-ms 70 --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::config::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));

@@ -1,11 +1,32 @@
-//! The name under which the Sentinel port reports the master.
+//! The values of the Sentinel port's settings.
 
+use clap::ValueEnum;
 use serde::Deserialize;
 use std::str::FromStr;
 use thiserror::Error;
 
 /// Maximum length of a name, in bytes.
 const MAX_LEN: usize = 128;
+
+/// Whether the clients of the Sentinel port must log in.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SentinelAuth {
+    /// They need the same password and TLS as on the client port.
+    #[default]
+    Required,
+    /// Anyone who reaches the port may ask for the replicas' addresses, also without TLS.
+    Optional,
+}
+
+impl From<SentinelAuth> for skink_server::SentinelAuth {
+    fn from(auth: SentinelAuth) -> skink_server::SentinelAuth {
+        match auth {
+            SentinelAuth::Required => skink_server::SentinelAuth::Required,
+            SentinelAuth::Optional => skink_server::SentinelAuth::Optional,
+        }
+    }
+}
 
 /// A master's name. Events separate their fields with spaces, and `INFO` with commas, so it has neither.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

@@ -41,9 +41,10 @@ pub fn python(script: &str) -> Command {
     command
 }
 
-fn node(library: &str) -> Command {
+/// Returns a command that runs a Node script of this folder.
+pub fn node(script: &str) -> Command {
     let mut command = tools::node_with_redis_clients();
-    command.arg(format!("{SCRIPTS}/writer.js")).arg(library);
+    command.arg(format!("{SCRIPTS}/{script}"));
     command
 }
 
@@ -60,9 +61,13 @@ impl Writer {
     pub fn start(library: Library, settings: Settings, site: &Value) -> Writer {
         let mut command = match library {
             Library::RedisPy => python("writer.py"),
-            Library::Ioredis => node("ioredis"),
-            Library::NodeRedis => node("node-redis"),
+            Library::Ioredis | Library::NodeRedis => node("writer.js"),
         };
+        command.args(match library {
+            Library::RedisPy => None,
+            Library::Ioredis => Some("ioredis"),
+            Library::NodeRedis => Some("node-redis"),
+        });
         let name = format!("{settings:?}").to_lowercase();
         let key = format!("app:{library:?}:{name}:{:08x}", rand::random::<u32>());
         let program = Program::start(command.args([&name, &key, &site.to_string()]));

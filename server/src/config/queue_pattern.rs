@@ -80,7 +80,8 @@ mod tests {
     fn defaults_match_job_queues_but_no_locks_or_signals() {
         let matches = |key: &str| QueuePattern::defaults().iter().any(|it| it.matcher().matches(key.as_bytes()));
         let queues = "queue:default sidekiq_production:queue:default resque:queue:mail resque:shop:queue:mail \
-                      rq:queue:high celery\x06\x163 huey.redis.shop django_q:default:q taskiq machinery_tasks queue.waiting";
+                      rq:queue:high celery\x06\x163 huey.redis.shop django_q:default:q taskiq machinery_tasks \
+                      queue.waiting";
         for key in queues.split(' ') {
             assert!(matches(key), "{key}");
         }

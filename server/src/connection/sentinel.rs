@@ -1,8 +1,8 @@
 //! A connection to the Sentinel port. Every request is answered at once, so there is no pipeline.
 //!
 //! Clients log in as on the data port, and then need no permission: nothing here reads or changes data. With
-//! `--sentinel-auth optional`, a client may stay unauthenticated. It then keeps its small limits and can be evicted, but
-//! has no deadline.
+//! `--sentinel-auth optional`, a client may stay unauthenticated. It then keeps its small limits and can be evicted,
+//! but has no deadline.
 
 use super::drain::{Drain, Stage};
 use super::pipeline::input::Input;

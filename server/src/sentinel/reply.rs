@@ -63,8 +63,8 @@ impl Report<'_> {
             Topic::Replicas | Topic::Slaves => {
                 let Some(master) = self.master() else { return Frame::Array(Vec::new()) };
                 let mut replicas: Vec<_> = topology.replicas().collect();
-                // Without a replica, node-redis fails every read. ioredis and Predis would reject the master as one, and
-                // must use their own fallbacks; they ask with the old name.
+                // Without a replica, node-redis fails every read. ioredis and Predis would reject the master as one,
+                // and must use their own fallbacks; they ask with the old name.
                 if replicas.is_empty() && matches!(topic, Topic::Replicas) {
                     replicas.push(&master);
                 }

@@ -31,9 +31,13 @@ fn libraries_reach_the_master_and_its_replicas() {
     let (addresses, master) = (cluster.addresses(), crate::sentinel::settled_master(&cluster));
     let followers: Vec<_> = REPLICAS.iter().filter(|it| **it != master).map(|it| addresses.client(*it)).collect();
     let (sentinels, master) = (sentinels(addresses, &REPLICAS), addresses.client(master));
-    // Without a configured password, the data port needs none, but the sentinels are still sent one.
-    let site = json!({ "sentinels": sentinels, "master": master, "followers": followers, "password": null, "certificates": null });
-    connect_with_each_option(&site);
+    connect_with_each_option(&json!({
+        "sentinels": sentinels,
+        "master": master,
+        "followers": followers,
+        "password": null,
+        "certificates": null,
+    }));
     cluster.finish();
 }
 

@@ -140,7 +140,7 @@ fn matching<'a>(topics: &'a Topics, message: &'a Publish) -> impl Iterator<Item 
 }
 
 /// Returns as how many short patterns a topic counts.
-fn pattern_units(kind: Kind, name: &[u8]) -> usize {
+pub(super) fn pattern_units(kind: Kind, name: &[u8]) -> usize {
     if kind == Kind::Pattern { name.len().div_ceil(PATTERN_LEN).max(1) } else { 0 }
 }
 

@@ -1,6 +1,6 @@
 //! A bounded copy of the subscriptions at other replicas, which the reply to `PUBLISH` counts too.
 
-use super::registry::{Registry, kind_of};
+use super::registry::{Registry, kind_of, pattern_units};
 use crate::redis::SubscriptionKind as Kind;
 use bytes::Bytes;
 use skink_engine::command::{Matcher, Pattern, Publish};
@@ -32,12 +32,15 @@ pub(super) struct Remote {
     /// By kind. That of patterns is empty.
     channels: [HashMap<Bytes, usize>; 3],
     patterns: Vec<(Matcher, usize)>,
+    /// The sum of their [`pattern_units`].
+    pattern_units: usize,
 }
 
 impl Remote {
     pub(super) fn new(census: Census) -> Remote {
         let mut remote = Remote::default();
         for (kind, name, count) in census {
+            remote.pattern_units += pattern_units(kind, &name);
             match kind {
                 Kind::Pattern => remote.patterns.push((Pattern::Glob(name).matcher(), count as usize)),
                 Kind::Channel | Kind::Shard => {
@@ -57,6 +60,6 @@ impl Remote {
 
     /// Like [`Registry::matching_work`].
     pub(super) fn matching_work(&self, message: &Publish) -> u64 {
-        (self.patterns.len() * 8 * (message.channel.len() + 1)) as u64
+        (self.pattern_units * 8 * (message.channel.len() + 1)) as u64
     }
 }

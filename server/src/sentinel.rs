@@ -163,7 +163,10 @@ impl Sentinel {
             tracing::info!(%old, %new, "Sentinel master switched");
             self.publish("+switch-master", format!("{} {} {}", self.name, words(&old), words(new)));
             former.retain(|it| it != new);
-            former.push(old);
+            // Later subscribers have asked for the new master. Often there are no others, as in a first election.
+            if self.registry.lock().has_subscribers() {
+                former.push(old);
+            }
         }
         // This is the only event of a switch that node-redis subscribes to. It then drops its connection with the
         // requests in flight, so the event waits until the former master would not answer those anyway.

@@ -271,7 +271,7 @@ impl Registry {
         matching(&self.topics, message).map(|(_, topic)| topic.subscribers.len()).sum()
     }
 
-    pub(super) fn has_subscribers(&self) -> bool {
+    pub(crate) fn has_subscribers(&self) -> bool {
         !self.subscribers.is_empty()
     }
 

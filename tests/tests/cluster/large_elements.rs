@@ -105,7 +105,7 @@ fn travel(places: &[Place], in_scripts: u8, seed: u64, format: &str) {
     let log = || cluster.server(absent).log();
     wait_until("the hand-off", || log().contains("hand-off complete"), log);
 
-    let (target, file) = (Server::start(PATIENT), cluster.folder().join(format!("export.{format}")));
+    let (target, file) = (Server::start(&[]), cluster.folder().join(format!("export.{format}")));
     let path = file.to_str().unwrap();
     let source = cluster.addresses().client(absent);
     for arguments in [["export", "--connect", &source, path], ["import", "--connect", target.address(), path]] {

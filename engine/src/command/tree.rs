@@ -204,13 +204,12 @@ impl Tree {
         malformed(&self.owner.name)
     }
 
+    #[inline]
     fn pay_for_descent(&self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<()> {
-        let (levels, len) = (self.root.levels(), key.len() as u64);
-        if key.len() > separator::MAX_LEN && cx.version() >= ClusterVersion::V8 {
-            // Only the leaf compares all of the key.
-            return cx.spend(Limit::Work, levels * (WORK_PER_LEVEL + separator::MAX_LEN as u64 / 4) + len / 4);
-        }
-        cx.spend(Limit::Work, levels * (WORK_PER_LEVEL + len / 4))
+        // With truncated separators, only the leaf compares all of a long key.
+        let is_long = key.len() > separator::MAX_LEN && cx.version() >= ClusterVersion::V8;
+        let (at_each_level, once) = if is_long { (separator::MAX_LEN, key.len()) } else { (key.len(), 0) };
+        cx.spend(Limit::Work, self.root.levels() * (WORK_PER_LEVEL + at_each_level as u64 / 4) + once as u64 / 4)
     }
 
     /// Returns the rank of a key, or as an error the number of smaller keys, like `slice::binary_search`.

@@ -72,6 +72,7 @@ impl Link {
         }
     }
 
+    #[inline]
     fn encode(self) -> [u8; LINK_LEN] {
         let mut bytes = [0; LINK_LEN];
         bytes[..6].copy_from_slice(&self.number.to_be_bytes()[2..]);
@@ -92,6 +93,19 @@ pub(super) enum Place {
     /// Instead of the entry with this rank.
     At(u64),
     Last,
+}
+
+impl Place {
+    /// Returns whether it is before (0) or after (1) an only entry whose key starts with `prefix`, if that decides.
+    #[cold]
+    fn beside(self, prefix: &[u8], key: &[u8]) -> Option<usize> {
+        match self {
+            Place::At(_) => None,
+            Place::Before(_) => Some(0),
+            Place::Last if key.is_empty() => Some(1),
+            Place::ByKey | Place::Last => (!key.starts_with(prefix)).then(|| usize::from(key > prefix)),
+        }
+    }
 }
 
 /// Whether a node is the first or the last of its level.
@@ -178,6 +192,7 @@ impl Node {
         self.height == 0
     }
 
+    #[inline]
     fn is_long_leaf(&self, cx: &Evaluation<'_>) -> bool {
         self.len() == 1
             && self.is_leaf()
@@ -218,14 +233,22 @@ impl Node {
         Link::decode(self.data[..self.ends[index] as usize].last_chunk().expect("decoding has checked the links"))
     }
 
-    fn set_link(&mut self, index: usize, link: Link) {
-        self.data[self.ends[index] as usize - LINK_LEN..][..LINK_LEN].copy_from_slice(&link.encode());
+    #[inline]
+    fn link_mut(&mut self, index: usize) -> &mut [u8; LINK_LEN] {
         self.is_changed = true;
+        self.data[..self.ends[index] as usize].last_chunk_mut().expect("decoding has checked the links")
     }
 
+    #[inline]
+    fn set_link(&mut self, index: usize, link: Link) {
+        *self.link_mut(index) = link.encode();
+    }
+
+    #[inline]
     fn add_to_count(&mut self, index: usize, added: i64) {
-        let link = self.link(index);
-        self.set_link(index, Link { count: link.count.wrapping_add_signed(added), ..link });
+        let link = self.link_mut(index);
+        let count = Link::decode(link).count.wrapping_add_signed(added);
+        link[6..12].copy_from_slice(&count.to_be_bytes()[2..]);
     }
 
     fn insert(&mut self, index: usize, (key, value): (&[u8], &[u8])) {
@@ -260,25 +283,16 @@ impl Node {
     }
 
     /// Returns whether a child is a long leaf that its link still describes.
-    #[inline]
+    #[inline(always)]
     fn has_long_leaf(&self, index: usize) -> bool {
         self.link(index).is_long && self.children[index].as_ref().is_none_or(|child| !child.is_changed)
     }
 
     /// If a child is a long leaf, and its link shows that a place is not that of its entry, returns the index at which
     /// to insert: 0 or 1.
-    #[inline]
+    #[inline(always)]
     fn position_beside_long_leaf(&self, index: usize, place: Place, key: &[u8]) -> Option<usize> {
-        if !self.has_long_leaf(index) {
-            return None;
-        }
-        let prefix = self.entry(index).0;
-        match place {
-            Place::At(_) => None,
-            Place::Before(_) => Some(0),
-            Place::Last if key.is_empty() => Some(1),
-            Place::ByKey | Place::Last => (!key.starts_with(prefix)).then(|| usize::from(key > prefix)),
-        }
+        if self.has_long_leaf(index) { place.beside(self.entry(index).0, key) } else { None }
     }
 
     /// Makes the link to a child that is being saved tell whether that is a long leaf.
@@ -396,7 +410,7 @@ impl Node {
     }
 
     /// Returns the index of the child for a key.
-    #[inline]
+    #[inline(always)]
     fn route(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<usize> {
         if key.len() >= separator::TRUNCATED_LEN && cx.version() >= ClusterVersion::V8 {
             return self.route_long_key(cx, nodes, key);
@@ -405,6 +419,7 @@ impl Node {
     }
 
     /// Where a truncated bound does not decide, compares the key with the first one of that child.
+    #[cold]
     fn route_long_key(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<usize> {
         let (mut low, mut high) = (1, self.len());
         while low < high {

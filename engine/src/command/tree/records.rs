@@ -245,6 +245,7 @@ impl Nodes {
     }
 
     /// Writes a node, and the anchor if it is the first. Returns the updated link.
+    #[inline]
     pub(super) fn save(
         &mut self,
         cx: &mut Evaluation<'_>,

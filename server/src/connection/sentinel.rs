@@ -84,7 +84,10 @@ impl SentinelConnection {
     pub(crate) async fn run(mut self, drain: &Drain) {
         drain.mark_answered();
         loop {
-            while self.can_start() && self.answer_next() {}
+            while self.can_start() && self.answer_next() {
+                // Data clients share this thread, and these requests may come from anyone.
+                tokio::task::yield_now().await;
+            }
             if self.state != State::Open && self.output.is_empty() && !self.socket.needs_flush() {
                 return match self.state {
                     _ if drain.stage() != Stage::Serving => self.socket.close_after_delivery().await,

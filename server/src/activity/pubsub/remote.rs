@@ -8,6 +8,8 @@ use std::collections::HashMap;
 
 /// The most bytes in a census, which is sent ten times a second.
 const MAX_CENSUS_BYTES: usize = 64 << 10;
+/// The longest name in a census, in bytes. A few longer ones would displace all others.
+const MAX_NAME_LEN: usize = 1024;
 /// The most patterns in a census. Each is matched with every message of the receiver's clients.
 const MAX_CENSUS_PATTERNS: usize = 64;
 
@@ -17,7 +19,9 @@ pub(crate) type Census = Vec<(Kind, Bytes, u32)>;
 /// Returns the subscriptions of a registry, as far as they fit.
 pub(super) fn census(registry: &Registry) -> Census {
     let limits = [(Kind::Pattern, MAX_CENSUS_PATTERNS), (Kind::Channel, usize::MAX), (Kind::Shard, usize::MAX)];
-    let names = limits.into_iter().flat_map(|(kind, max)| registry.names(kind).take(max).map(move |name| (kind, name)));
+    let names = limits.into_iter().flat_map(|(kind, max)| {
+        registry.names(kind).filter(|name| name.len() <= MAX_NAME_LEN).take(max).map(move |name| (kind, name))
+    });
     let mut bytes = 0;
     let fitting = names.take_while(|(_, name)| {
         bytes += name.len() + 8;

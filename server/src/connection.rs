@@ -622,7 +622,11 @@ impl Connection {
     /// Handles an operation that cannot finish because the replica has stopped.
     fn interrupt(&mut self) {
         if self.context.drain.stage() == Stage::Serving {
-            // After a fault, the outcome may be unknown.
+            // After a fault, the outcome may be unknown. Only a read has requests behind it, and their replies must not
+            // take the place of its own.
+            if !self.pipeline.is_drained() {
+                self.pipeline.report_shutdown();
+            }
             return self.close();
         }
         self.pipeline.report_shutdown();

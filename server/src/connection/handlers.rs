@@ -357,7 +357,8 @@ impl Connection {
         export::read(&mut self.export, &self.context, &mut self.pipeline, export::Snapshot::cursor_page);
     }
 
-    /// Answers or continues the request whose operation has finished.
+    /// Answers or continues the request whose operation has finished. That is the oldest unanswered one, and a repeated
+    /// read may have later ones queued behind it, so its reply goes straight to the output.
     pub(super) fn finish_operation(&mut self, result: OperationResult) {
         let dismisses_worker = self.dismisses_worker();
         let (replica, pipeline) = (&self.context.server.replica, &mut self.pipeline);
@@ -372,9 +373,9 @@ impl Connection {
             }
             OperationResult::Transferred(transfer, frame) => {
                 self.backup.keep(transfer);
-                pipeline.frame(&frame);
+                frame.write(&mut pipeline.output_mut().writer());
             }
-            OperationResult::Frame(frame) => pipeline.frame(&frame),
+            OperationResult::Frame(frame) => frame.write(&mut pipeline.output_mut().writer()),
             OperationResult::Prepared(mut prepared, pubsub::Next::Answer(request)) => {
                 self.answer_and_apply(LocalRequest::PubSub(request), Some(&mut prepared))
             }
@@ -391,7 +392,7 @@ impl Connection {
             }
             OperationResult::Watch(result) => self.watches.finish(pipeline, result),
             OperationResult::Refused(_) if dismisses_worker => self.close(),
-            OperationResult::Refused(refusal) => pipeline.error(refusal_text(&refusal)),
+            OperationResult::Refused(refusal) => pipeline.output_mut().writer().error(refusal_text(&refusal)),
             OperationResult::Close => self.interrupt(),
         }
     }

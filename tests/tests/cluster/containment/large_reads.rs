@@ -79,6 +79,30 @@ fn queue_with_large_jobs_can_be_read_in_every_way() {
 
 #[test]
 #[ignore = "slow: takes several seconds"]
+fn long_read_that_a_recovering_replica_refuses_keeps_its_place_in_the_pipeline() {
+    let _watchdog = Watchdog::minutes(5, "long_read_that_a_recovering_replica_refuses_keeps_its_place_in_the_pipeline");
+    let mut cluster = Cluster::start(&["--recovery-rate-mb", "8"]);
+    let (follower, wire) = (cluster.follower(), &mut cluster.wire(cluster.leader()));
+    let mut value = vec![0; 1 << 20];
+    rand::fill(&mut value[..]);
+    assert_eq!(wire.insist(&[b"MSET", b"long", &value, b"a", b"A", b"b", b"B"]), b"+OK\r\n");
+    cluster.assert_states_equal();
+    cluster.kill9(follower);
+    for number in 0..130 {
+        assert_eq!(wire.insist(&[b"SET", format!("missed{number}").as_bytes(), &value]), b"+OK\r\n");
+    }
+    cluster.restart(follower);
+    retry(&cluster, follower, "GET a", "$1");
+
+    let wire = &mut cluster.wire(follower);
+    wire.exchange(&format!("MGET{}; ECHO second; ECHO third", " long".repeat(70)), "");
+    let first = start_of(&wire.reply());
+    assert!(first.starts_with('-') || first.starts_with("*70"), "{first}");
+    wire.exchange("", "second; third");
+}
+
+#[test]
+#[ignore = "slow: takes several seconds"]
 fn write_with_too_long_a_reply_has_no_effect_and_a_way_out() {
     let _watchdog = Watchdog::minutes(5, "write_with_too_long_a_reply_has_no_effect_and_a_way_out");
     let server = Server::start(&[]);

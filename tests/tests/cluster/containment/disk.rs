@@ -36,10 +36,11 @@ fn request_that_does_not_fit_has_no_effect() {
     wire.exchange(&format!("RPUSH names{}", " long".repeat(30)), ":30");
     wire.exchange("SORT names BY nosort GET * STORE values; DBSIZE", "-DISKFULL; :2");
 
-    // Each pending entry repeats its consumer's name.
+    // Each pending entry repeats its consumer's name. One read would stop at its portion, which fits.
     send_all(wire, vec!["XADD stream * a b".to_string(); 1000]);
     wire.exchange("XGROUP CREATE stream group 0", "+OK");
-    assert_starts(&wire.say(&format!("XREADGROUP GROUP group {} STREAMS stream >", "c".repeat(60_000))), "-DISKFULL ");
+    let read = format!("XREADGROUP GROUP group {} STREAMS stream >", "c".repeat(60_000));
+    assert_starts(&transaction(wire, std::iter::repeat_n(read, 2)), "-DISKFULL ");
     // The average length of the members hides the long one.
     let short: String = (1..1000).map(|number| format!(" {number} {number}")).collect();
     wire.exchange(&format!("ZADD skewed 0 {}{short}", "m".repeat(60_000)), ":1000");

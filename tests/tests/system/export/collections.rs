@@ -141,7 +141,7 @@ fn unfinished_collection_never_gets_its_name() {
 fn invalid_collections_write_nothing() {
     let _watchdog = Watchdog::minutes(5, "invalid_collections_write_nothing");
     let server = Server::start(&["--max-value-mb", "1"]);
-    let (long, many) = (format!(r#"["{}"]"#, "x".repeat(300_000)), format!("[{}[]]", "[],".repeat(1_600_000)));
+    let (long, many) = (format!(r#"["{}"]"#, "x".repeat(1_100_000)), format!("[{}[]]", "[],".repeat(1_600_000)));
     for (value_type, value, reason) in [
         ("list", "[]", "JSON array"),
         ("list", "[1]", "JSON array"),

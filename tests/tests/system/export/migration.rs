@@ -299,7 +299,7 @@ fn what_cannot_be_copied_is_reported_by_key() {
         ("SETRANGE string 2000000 x", "\"string\": not copied: a value"),
         (&format!("RPUSH list {} {element}", fields.repeat(10)), "\"list\": not copied: a value"),
         (&format!("SET {key} v"), "k\"...: not copied: the key is longer"),
-        (&format!("XGROUP CREATE group {} 0 MKSTREAM", "g".repeat(500_000)), "\"group\": missing"),
+        (&format!("XGROUP CREATE group {element} 0 MKSTREAM"), "\"group\": not copied: a value"),
         ("HSET small a 1; HEXPIRE small 100000 FIELDS 1 a", "\"small\": not copied: the hash"),
         (&format!("HSET large {fields}; HEXPIRE large 100000 FIELDS 1 7"), "\"large\": not copied: the hash"),
         ("SET good v; SELECT 20; SET high v", "database 20, key \"high\": not copied"),

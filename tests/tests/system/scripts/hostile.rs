@@ -65,7 +65,7 @@ fn size_limits_discard_writes() {
         ("redis.pcall('SETBIT', 'bits', 2^28, 1)", "the value would have"),
         ("redis.pcall('SETRANGE', 'long', 2^29 - 1, 'x')", "the value would have"),
         ("redis.pcall('INCR', ('k'):rep(40000))", "the key has 40000 bytes"),
-        ("redis.pcall('ZADD', 'z', 1, ('m'):rep(5e5))", "a field, member or name"),
+        ("redis.pcall('ZADD', 'z', 1, ('m'):rep(2^21))", "the value would have"),
     ] {
         assert_aborts(&server, source, reason);
     }

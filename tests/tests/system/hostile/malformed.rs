@@ -193,7 +193,7 @@ fn pathological_statements_are_handled() {
             "READ WHERE ".to_string() + &"KEY LIKE '%' AND ".repeat(100_000),
             "--".repeat(1_000_000) + "\nx",
             "/*".repeat(500_000),
-            format!("READ 'k{}'", "%".repeat(40_000)),
+            format!("UPSERT 'k{}' = 'v'", "%".repeat(40_000)),
             format!("INCREMENT 'k' BY {}", "9".repeat(1_000_000)),
             "COUNT;".repeat(70_000),
         ];

@@ -101,7 +101,11 @@ fn run_through_failures(options: &[&str]) -> (Application, Vec<u64>) {
     let mut application = Application::install(&cluster);
     interrupt_pops(&cluster, &mut application);
     application.start_producers(&Route::Sentinels, ENDLESS, SHORT_JOB);
+    // Sidekiq's scheduler thread exits if the cleanup at its start fails, so the failures begin after that.
+    let at_leader = |request| cluster.wire(cluster.leader()).insist_on(request);
+    at_leader("DEL process_cleanup");
     application.start_workers(&Route::Sentinels);
+    application.wait_until("Sidekiq's scheduler", |_| at_leader("EXISTS process_cleanup") == ":1\\r\\n");
     application.wait_for_new_runs();
     let resque = Resque::start(&cluster);
 

@@ -35,13 +35,13 @@ use topology::Topology;
 
 /// Interval at which the replica's status is checked for changes. It equals the replica's tick.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// The checks for which other sentinels may still name this replica, and their clients still arrive: half a second.
-/// Counting checks leaves out a pause of the process, during which connections queue up.
-const HANDOVER_CHECKS: u32 = 50;
+/// The number of checks after a change of master during which other sentinels may still name the old one: half a
+/// second. It counts checks instead of time, so that it excludes a pause of the process, while connections queue up.
+const SETTLING_CHECKS: u32 = 50;
 /// Redis Sentinel has about 50 channels.
 const LIMITS: Limits = Limits { subscriptions: 128, name_len: 128, queue_bytes: 128 << 10, total_bytes: 256 << 20 };
-/// For a port without passwords. Strangers could use up a shared budget and keep it, so the limits of one connection
-/// must suffice: its subscriptions take about 25 KiB, which is less than its input buffer can.
+/// The limits on a port that needs no password. Unauthenticated clients could exhaust a shared budget, so there is
+/// none. One connection's subscriptions take at most about 25 KiB, which is less than its input buffer.
 const OPEN_LIMITS: Limits = Limits { subscriptions: 16, name_len: 48, queue_bytes: 32 << 10, total_bytes: usize::MAX };
 const CUT_OFF: &str = "this replica is cut off from the cluster";
 
@@ -109,8 +109,8 @@ impl Sentinel {
         self.was_full_alone.load(Ordering::Relaxed)
     }
 
-    /// Returns the master's address, if clients must take this server for a replica. In doubt it is a master, because
-    /// a client that rejects its master fails a write.
+    /// Returns the master's address if this server should report the role of a replica. While that is uncertain, it
+    /// reports the role of a master, because a client that rejects its master fails a write.
     pub(crate) fn followed_master(&self, replica: &Replica) -> Option<Endpoint> {
         self.has_settled.load(Ordering::Relaxed).then(|| Topology::of(replica).followed_master().cloned())?
     }
@@ -128,8 +128,8 @@ impl Sentinel {
             let topology = Topology::of(replica);
             since_master = if topology.is_master() { 0 } else { since_master.saturating_add(1) };
             since_doubt = if topology.followed_master().is_none() { 0 } else { since_doubt.saturating_add(1) };
-            data_clients.set_master(since_master < HANDOVER_CHECKS);
-            self.has_settled.store(since_doubt >= HANDOVER_CHECKS, Ordering::Relaxed);
+            data_clients.set_master(since_master < SETTLING_CHECKS);
+            self.has_settled.store(since_doubt >= SETTLING_CHECKS, Ordering::Relaxed);
             self.was_full_alone.store(topology.is_full_alone(), Ordering::Relaxed);
             let is_cut_off = topology.is_cut_off();
             if self.was_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
@@ -175,7 +175,7 @@ impl Sentinel {
         for old in former.extract_if(.., |old| !topology.answers_clients(old)) {
             self.publish("+slave", describe(&old));
         }
-        // It reacts to these events in the same way, so they wait too.
+        // node-redis also drops its connections on these events, so they wait until no former master answers.
         if former.is_empty() {
             replicas.retain(|it| it != new);
             for down in replicas.extract_if(.., |it| !topology.reaches(it)) {

@@ -178,17 +178,17 @@ fn client_with_one_password_finds_the_master_if_auth_is_optional() {
 }
 
 #[test]
-fn strangers_cannot_keep_clients_from_an_open_sentinel() {
-    let _watchdog = Watchdog::minutes(5, "strangers_cannot_keep_clients_from_an_open_sentinel");
+fn anonymous_clients_cannot_exhaust_an_open_sentinel() {
+    let _watchdog = Watchdog::minutes(5, "anonymous_clients_cannot_exhaust_an_open_sentinel");
     let (server, address, _passwords) = start_open(&[]);
     server.wire().exchange("AUTH the-password-of-tests; CONFIG SET maxclients 2", "+OK; +OK");
-    let [mut user, mut stranger] = [(); 2].map(|()| Wire::connect(&address));
+    let [mut user, mut anonymous] = [(); 2].map(|()| Wire::connect(&address));
     user.exchange("AUTH the-password-of-tests; SUBSCRIBE +switch-master", "+OK; *3");
-    stranger.exchange(&format!("AUTH wrong; PSUBSCRIBE {}", "*".repeat(49)), "+OK; -ERR a connection may");
-    (0..16).for_each(|number| stranger.exchange(&format!("PSUBSCRIBE {number}*"), "*3"));
-    stranger.exchange("SUBSCRIBE more", "-ERR a connection may");
+    anonymous.exchange(&format!("AUTH wrong; PSUBSCRIBE {}", "*".repeat(49)), "+OK; -ERR a connection may");
+    (0..16).for_each(|number| anonymous.exchange(&format!("PSUBSCRIBE {number}*"), "*3"));
+    anonymous.exchange("SUBSCRIBE more", "-ERR a connection may");
     Wire::connect(&address).exchange("SENTINEL masters", "*1");
-    assert_eq!(stranger.rest(), b"");
+    assert_eq!(anonymous.rest(), b"");
     user.exchange("PING", "*2 pong");
 }
 

@@ -141,7 +141,8 @@ proptest! {
     #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn every_effect_and_reply_is_charged_once(records in records(), commands in vec(single_command(), 40)) {
         let (state, context) = (MapState::from(records), Session::new().context);
-        for command in &commands {
+        // A command with an overlong key is rejected before any part of it is evaluated.
+        for command in commands.iter().filter(|command| command.check_keys(|| state.settings().version).is_ok()) {
             check_charges(command, &state, context);
         }
     }

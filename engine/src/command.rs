@@ -35,6 +35,7 @@ mod pattern;
 mod range;
 mod reply;
 mod settings;
+mod shard_state;
 mod sizes;
 mod version;
 
@@ -82,6 +83,7 @@ pub use reply::sequence::{Form, Item, Sequence};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub(crate) use settings::AtomicSettings;
 pub use settings::Settings;
+pub use shard_state::{ShardState, SplitId};
 pub(crate) use sizes::CHUNK_LEN;
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, MAX_CHANNEL_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS,

@@ -1,5 +1,7 @@
 //! Keys, their spaces and value types, and key hashing, which determines a key's segment and digest.
 
+pub mod slot;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;

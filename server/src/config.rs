@@ -1,12 +1,16 @@
 //! Configuration of a server.
 
+mod address;
 mod advertised;
 pub(crate) mod backup_dir;
 mod queue_pattern;
+mod shard_map;
 pub(crate) mod sizes;
 pub(crate) mod timeouts;
 
+pub use address::{AddressError, PeerAddress};
 pub use queue_pattern::{InvalidPattern, QueuePattern};
+pub use shard_map::{Shard, ShardMap, ShardMapError};
 
 use crate::net::peer_tls::PeerCertificate;
 use crate::net::tls::Certificate;
@@ -75,6 +79,41 @@ pub struct SentinelConfig {
     pub auth: SentinelAuth,
 }
 
+/// How a server takes part in the Redis Cluster protocol.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Sharding {
+    /// The cluster is not a shard: it announces all slots, and refuses nothing.
+    AllSlots {
+        /// The [`ShardMap`] that tells where clients go after the cluster is split.
+        map: Option<PathBuf>,
+    },
+    /// The cluster is a shard.
+    Shard {
+        /// Its name in the map.
+        name: String,
+        /// The file of the [`ShardMap`].
+        map: PathBuf,
+    },
+}
+
+impl Sharding {
+    /// Returns the shard's name.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Sharding::AllSlots { .. } => None,
+            Sharding::Shard { name, .. } => Some(name),
+        }
+    }
+
+    /// Returns the path of the map.
+    pub fn map(&self) -> Option<&Path> {
+        match self {
+            Sharding::AllSlots { map } => map.as_deref(),
+            Sharding::Shard { map, .. } => Some(map),
+        }
+    }
+}
+
 /// The settings that a server starts with.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
@@ -90,6 +129,8 @@ pub struct ServerConfig {
     pub advertise: Option<Endpoint>,
     /// Enables the Sentinel port. A replica that is cut off from its cluster then closes its client connections.
     pub sentinel: Option<SentinelConfig>,
+    /// Enables the Redis Cluster protocol.
+    pub sharding: Option<Sharding>,
     /// Engine options, used when creating a data directory.
     pub engine: EngineOptions,
     /// Replica options; the server overrides their `engine` and `advertised` fields.
@@ -126,6 +167,7 @@ impl ServerConfig {
             listen,
             advertise: None,
             sentinel: None,
+            sharding: None,
             engine: EngineOptions::default(),
             replica: ReplicaOptions::default(),
             io_threads: 0,

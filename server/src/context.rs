@@ -13,14 +13,15 @@ use crate::activity::slow_log::SlowLog;
 use crate::activity::trouble::Trouble;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
+use crate::discovery::sentinel::Sentinel;
+use crate::discovery::sentinel::clients::MasterClients;
+use crate::discovery::shards::Shards;
 use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
-use crate::sentinel::Sentinel;
-use crate::sentinel::clients::MasterClients;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
@@ -53,6 +54,8 @@ pub struct ServerContext {
     pub clients: Arc<Clients>,
     /// The Sentinel port, if it is enabled.
     pub(crate) sentinel: Option<Arc<Sentinel>>,
+    /// The shards, if the Redis Cluster protocol is enabled.
+    pub(crate) shards: Option<Arc<Shards>>,
     /// Publish and subscribe.
     pub(crate) broker: Arc<Broker>,
     /// The clients that wait in blocking commands.

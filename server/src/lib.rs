@@ -9,7 +9,7 @@
 //! | [`script`] | Lua scripts: the calls that connections send, and how the leader runs them |
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads, and `CONFIG SET` |
-//! | `sentinel` | The master that the Sentinel port names, its replies and its events |
+//! | `discovery` | How clients find a server: the Sentinel port and the Redis Cluster protocol |
 //! | `proxy`, `auth` | Batching of commands and reads, and the [`redelivery`] of popped jobs; access control |
 //! | `config` | Settings, and the timeouts and size limits that depend on each other |
 //! | `history` | The event history |
@@ -23,6 +23,7 @@ mod auth;
 mod config;
 mod connection;
 mod context;
+mod discovery;
 mod history;
 mod net;
 mod observability;
@@ -30,13 +31,15 @@ mod proxy;
 pub mod redis;
 pub mod resp;
 pub mod script;
-mod sentinel;
 mod server;
 pub mod statement;
 mod util;
 
 pub use auth::file::UserFileError;
-pub use config::{InvalidPattern, LogControl, QueuePattern, SentinelAuth, SentinelConfig, ServerConfig, UserFile};
+pub use config::{
+    AddressError, InvalidPattern, LogControl, PeerAddress, QueuePattern, SentinelAuth, SentinelConfig, ServerConfig,
+    Shard, ShardMap, ShardMapError, Sharding, UserFile,
+};
 pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
 pub use proxy::redelivery;

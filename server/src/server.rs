@@ -16,9 +16,12 @@ use crate::activity::pubsub::Broker;
 use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
-use crate::config::ServerConfig;
 use crate::config::timeouts::DRAIN_TIMEOUT;
+use crate::config::{ServerConfig, ShardMapError};
 use crate::context::{ServerContext, reconfigure};
+use crate::discovery::sentinel::Sentinel;
+use crate::discovery::shards::Shards;
+use crate::discovery::topology::Topology;
 use crate::history::{Event, History, Kind, Monitor};
 use crate::net::admission::Admission;
 use crate::net::bootstrap_listener::BootstrapListener;
@@ -28,8 +31,6 @@ use crate::observability::http::HttpServer;
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
 use crate::redis::CLIENT_IDS_PER_REPLICA;
-use crate::sentinel::Sentinel;
-use crate::sentinel::topology::Topology;
 use crate::util::hot_reload::FileContents;
 use crate::util::log_limiter::LogLimiter;
 use io_thread::ShutdownSignals;
@@ -78,6 +79,9 @@ pub enum StartError {
     /// The ACL file or the password file cannot be used.
     #[error(transparent)]
     Users(#[from] UserFileError),
+    /// The shard map cannot be used.
+    #[error(transparent)]
+    ShardMap(#[from] ShardMapError),
     /// The certificate cannot be used.
     #[error(transparent)]
     Certificate(#[from] Box<CertificateError>),
@@ -195,6 +199,7 @@ pub fn start_reporting(
     let tls = tls.transpose().map_err(Box::new)?;
     let peer_tls = config.peer_certificate.clone().map(|files| PeerTlsFiles::open(files, previous.peer_tls));
     let peer_tls = peer_tls.transpose().map_err(Box::new)?.map(Arc::new);
+    let shards = config.sharding.as_ref().map(Shards::open).transpose()?.map(Arc::new);
     let listen = |flag, address: SocketAddr| {
         if !address.ip().is_loopback() && !access.requires_login() {
             return Err(StartError::NotLoopback(address));
@@ -274,6 +279,7 @@ pub fn start_reporting(
         connection_capacity,
         clients,
         sentinel,
+        shards,
         broker: Broker::attach(&replica),
         waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),
         counters: Counters::new(io_threads),

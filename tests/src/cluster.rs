@@ -166,7 +166,14 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_with_network(options: &[&str]) -> Cluster {
-        let addresses = Addresses::free();
+        Cluster::start_at(Addresses::free(), options)
+    }
+
+    /// Like [`Cluster::start_with_network`], at these addresses.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_at(addresses: Addresses, options: &[&str]) -> Cluster {
         let network = Network::new(addresses);
         Cluster::begin(CURRENT, addresses, Some(network), None, [options; 3], |folder, replica| {
             folder.join(format!("data-{replica}"))

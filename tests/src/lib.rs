@@ -4,6 +4,7 @@
 //! binary        builds and locates `skink`, also that of the previous release
 //! server        one server process: start, kill -9, stop, restart; start-up failures; `skink verify`
 //! cluster       three replicas on their own addresses
+//! shards        two shards and their map
 //! certificates  a CA and its certificates, for TLS
 //! forwarder     a network between replicas that can be partitioned, recorded and tampered with
 //! limited       a server under resource limits
@@ -25,6 +26,7 @@ pub mod forwarder;
 pub mod limited;
 pub mod redis_server;
 pub mod server;
+pub mod shards;
 pub mod small_disk;
 pub mod tools;
 pub mod wal;
@@ -36,6 +38,7 @@ pub use certificates::Certificates;
 pub use cluster::Cluster;
 pub use redis_server::RedisServer;
 pub use server::Server;
+pub use shards::Shards;
 pub use watchdog::Watchdog;
 pub use wire::Wire;
 

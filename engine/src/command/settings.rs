@@ -3,9 +3,10 @@
 //! It travels in manifests and in a donor's offer of a cut. A record would be erased by a flush, and could arrive in a
 //! hand-off after the records that depend on it. The commands that change it conflict with all others.
 
-use super::{Action, AtomicVersion, ClusterVersion, Notifications};
+use super::{Action, AtomicVersion, ClusterVersion, Notifications, ShardState};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The replicated settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,12 +15,15 @@ pub struct Settings {
     pub version: ClusterVersion,
     /// The keyspace notifications to publish.
     pub notifications: Notifications,
+    /// Whether the cluster serves its slots. It is always active at cluster version 7.
+    #[serde(skip)]
+    pub shard_state: ShardState,
 }
 
 impl Settings {
     /// Returns the settings of a new cluster at this version.
     pub fn at(version: ClusterVersion) -> Settings {
-        Settings { version, notifications: Notifications::default() }
+        Settings { version, notifications: Notifications::default(), shard_state: ShardState::Active }
     }
 
     /// Returns the settings after an action.
@@ -36,11 +40,19 @@ impl Settings {
 pub(crate) struct AtomicSettings {
     version: AtomicVersion,
     notifications: AtomicU16,
+    /// Lets the commands of an active cluster skip the lock.
+    is_active: AtomicBool,
+    shard_state: Mutex<ShardState>,
 }
 
 impl AtomicSettings {
-    pub(crate) fn new(Settings { version, notifications }: Settings) -> AtomicSettings {
-        AtomicSettings { version: AtomicVersion::new(version), notifications: AtomicU16::new(notifications.0) }
+    pub(crate) fn new(Settings { version, notifications, shard_state }: Settings) -> AtomicSettings {
+        AtomicSettings {
+            version: AtomicVersion::new(version),
+            notifications: AtomicU16::new(notifications.0),
+            is_active: AtomicBool::new(shard_state == ShardState::Active),
+            shard_state: Mutex::new(shard_state),
+        }
     }
 
     #[inline]
@@ -48,11 +60,18 @@ impl AtomicSettings {
         Settings {
             version: self.version.get(),
             notifications: Notifications(self.notifications.load(Ordering::Acquire)),
+            shard_state: if self.is_active.load(Ordering::Acquire) {
+                ShardState::Active
+            } else {
+                *self.shard_state.lock()
+            },
         }
     }
 
     pub(crate) fn set(&self, settings: Settings) {
         self.version.set(settings.version);
         self.notifications.store(settings.notifications.0, Ordering::Release);
+        *self.shard_state.lock() = settings.shard_state;
+        self.is_active.store(settings.shard_state == ShardState::Active, Ordering::Release);
     }
 }

@@ -253,7 +253,7 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
-            settings: Some(Settings { version: ClusterVersion::NEWEST, notifications: "KEA".parse().unwrap() }),
+            settings: Some(Settings { notifications: "KEA".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) }),
         }
     }
 

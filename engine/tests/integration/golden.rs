@@ -268,7 +268,7 @@ fn files_written_at_each_version_match_fixtures_and_are_readable() {
 fn check_finalized(version: ClusterVersion, fixture: &str) {
     let (environment, disk) = environment();
     put_directory(&disk, DIRECTORY);
-    let settings = Settings { version, notifications: "Egx".parse().unwrap() };
+    let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(version) };
     let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
     engine.record_version(settings.version).unwrap();
     let actions = [Action::Finalize(settings.version), Action::SetNotifications(settings.notifications)];

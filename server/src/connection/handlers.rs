@@ -18,6 +18,7 @@ use super::{Connection, admin};
 use crate::activity::blocking::waiter::Step;
 use crate::activity::pubsub::subscriptions;
 use crate::auth::needs::Needs;
+use crate::discovery::sentinel::clients::{Findings, Inquiry};
 use crate::net::Port;
 use crate::proxy::errors::refusal_text;
 use crate::redis::{
@@ -25,7 +26,6 @@ use crate::redis::{
     StatementReply, WaitsFor,
 };
 use crate::resp::{Frame, ProtocolVersion};
-use crate::sentinel::clients::{Findings, Inquiry};
 use crate::statement::Statement;
 use bytes::Bytes;
 use skink_engine::command::{Access, Action, Command, DatabaseCommand};

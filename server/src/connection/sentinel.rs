@@ -13,6 +13,10 @@ use crate::activity::clients::Client;
 use crate::activity::pubsub::subscriptions::{self, Subscriptions};
 use crate::config::SentinelAuth;
 use crate::context::ServerContext;
+use crate::discovery::sentinel::Sentinel;
+use crate::discovery::sentinel::reply::Report;
+use crate::discovery::sentinel::request::{self, SentinelRequest};
+use crate::discovery::topology::Topology;
 use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
@@ -21,10 +25,6 @@ use crate::redis::{
     ConnectionRequest, Credentials, Flags, Hello, LocalRequest, PubSubRequest, ServerQuery, quote, table,
 };
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
-use crate::sentinel::Sentinel;
-use crate::sentinel::reply::Report;
-use crate::sentinel::request::{self, SentinelRequest};
-use crate::sentinel::topology::Topology;
 use bytes::BytesMut;
 use skink_engine::position::Instance;
 use std::io;

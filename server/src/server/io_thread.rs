@@ -9,11 +9,11 @@ use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIM
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext, deliveries};
 use crate::context::ServerContext;
+use crate::discovery::sentinel::{Sentinel, cut_off_refusal, cut_off_uncertainty};
 use crate::net::admission::Slot;
 use crate::net::socket::{Admits, Socket};
 use crate::observability::alarms;
 use crate::proxy::Proxy;
-use crate::sentinel::{Sentinel, cut_off_refusal, cut_off_uncertainty};
 use skink_replication::runtime::RequestClock;
 use std::io::ErrorKind;
 use std::net::TcpStream;

@@ -1,9 +1,9 @@
 //! The listening sockets, each with a thread that accepts clients and hands them to the IO threads.
 
+use crate::discovery::sentinel::Sentinel;
 use crate::net::BACKLOG;
 use crate::net::admission::{Admission, Slot};
 use crate::net::origin::Origin;
-use crate::sentinel::Sentinel;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

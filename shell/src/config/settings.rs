@@ -7,7 +7,6 @@
 //!
 //! One struct defines each setting's flag, its name in the file and its valid range.
 
-mod address;
 mod check;
 mod file;
 mod members;
@@ -17,7 +16,6 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use address::PeerAddress;
 pub use check::{Checked, SettingsError};
 pub use members::NewMember;
 
@@ -27,7 +25,7 @@ use sentinel::{SentinelAuth, SentinelName};
 use serde::Deserialize;
 use skink_engine::command::HIGHEST_MAX_VALUE_LEN;
 use skink_replication::constants::timeouts::MAX_SCRIPT_TIMEOUT;
-use skink_server::FileContents;
+use skink_server::{FileContents, PeerAddress};
 use std::path::{Path, PathBuf};
 use value::{Bounded, ListenAddress, Retention};
 
@@ -65,6 +63,15 @@ pub struct Settings {
     /// Whether clients must log in to the Sentinel port; data always needs the password [default: required]
     #[arg(long, value_name = "MODE")]
     pub sentinel_auth: Option<SentinelAuth>,
+    /// Answer the Redis Cluster protocol and announce all slots, so that clients can switch to it before a split
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub redis_cluster: Option<bool>,
+    /// Name of this cluster in --shard-map; a new data directory gets that shard's slots
+    #[arg(long, value_name = "NAME")]
+    pub shard: Option<String>,
+    /// File that gives the slots and servers of all shards; reloaded when it changes
+    #[arg(long, value_name = "FILE")]
+    pub shard_map: Option<PathBuf>,
     /// File of users and their permissions, in Redis's ACL format; this or --password-file is required unless --listen
     /// is a loopback address
     #[arg(long, value_name = "FILE")]
@@ -278,6 +285,9 @@ impl Settings {
             sentinel_name,
             sentinel_advertise,
             sentinel_auth,
+            redis_cluster,
+            shard,
+            shard_map,
             acl_file,
             password_file,
             tls_cert,
@@ -312,6 +322,9 @@ impl Settings {
             sentinel_name: sentinel_name.or(other.sentinel_name),
             sentinel_advertise: sentinel_advertise.or(other.sentinel_advertise),
             sentinel_auth: sentinel_auth.or(other.sentinel_auth),
+            redis_cluster: redis_cluster.or(other.redis_cluster),
+            shard: shard.or(other.shard),
+            shard_map: shard_map.or(other.shard_map),
             acl_file: acl_file.or(other.acl_file),
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),

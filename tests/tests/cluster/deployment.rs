@@ -1,7 +1,6 @@
 //! Runs the deployment files in `shell/packaging`, with their addresses and paths mapped to this machine.
 
 mod kubernetes;
-mod sharding;
 
 use redis::{Commands, Connection, RedisResult};
 use rustix::process::Pid;

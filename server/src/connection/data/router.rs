@@ -20,11 +20,11 @@ use crate::connection::admin::audit;
 use crate::connection::pipeline::operation::Effect;
 use crate::connection::pipeline::{Admitted, Freshness, Pipeline, operation};
 use crate::connection::session::auth::Auth;
+use crate::discovery::sentinel::cut_off_refusal;
 use crate::proxy::errors::{check_clock, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
 use crate::script::call::{Body, Step};
-use crate::sentinel::cut_off_refusal;
 use skink_engine::command::{
     Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition, StringCommand,
 };

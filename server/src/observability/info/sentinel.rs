@@ -2,9 +2,9 @@
 
 use super::SKINK_VERSION;
 use crate::context::ServerContext;
+use crate::discovery::sentinel::Sentinel;
+use crate::discovery::sentinel::reply::Report;
 use crate::redis::REDIS_VERSION;
-use crate::sentinel::Sentinel;
-use crate::sentinel::reply::Report;
 use bytes::Bytes;
 
 /// Returns the text of the `wanted` sections, or of all if there are none. A client that has not authenticated gets

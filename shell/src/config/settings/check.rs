@@ -1,6 +1,5 @@
 //! Validates the settings as a whole, builds the server's configuration, and warns about risky combinations.
 
-use super::address::PeerAddress;
 use super::file::FileError;
 use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
@@ -12,7 +11,9 @@ use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::types::address::Endpoint;
-use skink_server::{Certificate, InvalidPattern, PeerCertificate, SentinelConfig, ServerConfig, UserFile};
+use skink_server::{
+    Certificate, InvalidPattern, PeerAddress, PeerCertificate, SentinelConfig, ServerConfig, Sharding, UserFile,
+};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -114,6 +115,14 @@ pub enum SettingsError {
     /// A setting of the Sentinel port was given, but the port is not enabled.
     #[error("{0} needs --sentinel-listen")]
     NoSentinel(&'static str),
+    /// A shard was named, but no map.
+    #[error("--shard needs --shard-map")]
+    NoShardMap,
+    /// A map was given, but not this cluster's part in it.
+    #[error(
+        "--shard-map needs --shard with this cluster's name in the map, or --redis-cluster if it is not a shard yet"
+    )]
+    NoShard,
     /// The Sentinel port would be one that the server already uses.
     #[error("the server already listens on {0} for clients or other replicas: give --sentinel-listen another port")]
     SentinelPortInUse(SocketAddr),
@@ -314,6 +323,13 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         None if settings.sentinel_advertise.is_some() => return Err(SettingsError::NoSentinel("--sentinel-advertise")),
         None if settings.sentinel_auth.is_some() => return Err(SettingsError::NoSentinel("--sentinel-auth")),
         None => None,
+    };
+    config.sharding = match (settings.shard, settings.shard_map) {
+        (Some(name), Some(map)) => Some(Sharding::Shard { name, map }),
+        (Some(_), None) => return Err(SettingsError::NoShardMap),
+        (None, map) if settings.redis_cluster == Some(true) => Some(Sharding::AllSlots { map }),
+        (None, Some(_)) => return Err(SettingsError::NoShard),
+        (None, None) => None,
     };
     let sentinel_listen = config.sentinel.as_ref().map(|sentinel| sentinel.listen);
     for remote in std::iter::once(listen).chain(sentinel_listen).filter(|address| !address.ip().is_loopback()) {

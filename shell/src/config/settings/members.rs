@@ -2,10 +2,10 @@
 //!
 //! The flag takes `1=HOST:PORT,2=HOST:PORT`, and the file takes a table. The same code validates both.
 
-use super::address::{AddressError, PeerAddress};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use skink_replication::paxos::ReplicaId;
+use skink_server::{AddressError, PeerAddress};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;

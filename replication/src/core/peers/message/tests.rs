@@ -119,7 +119,7 @@ fn samples_of_version_7() -> Vec<PeerMessage> {
     let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner: None };
     let ran = ScriptMessage::Ran { id: 300, outcomes };
     samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
-    let settings = Settings { version: ClusterVersion::V7, notifications: "Egx".parse().unwrap() };
+    let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(ClusterVersion::V7) };
     let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
     let aborted =
         Refusal::ScriptAborted { script: Box::new(*b"0123456789abcdefghij"), reason: "why".into(), run_ms: 1500 };

@@ -13,8 +13,8 @@
 pub(crate) mod clients;
 pub(crate) mod reply;
 pub(crate) mod request;
-pub(crate) mod topology;
 
+use super::topology::Topology;
 use crate::activity::clients::Clients;
 use crate::activity::pubsub::registry::{Limits, Registry};
 use crate::activity::pubsub::subscriptions::Subscriptions;
@@ -31,7 +31,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
-use topology::Topology;
 
 /// Interval at which the replica's status is checked for changes. It equals the replica's tick.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);

@@ -2,7 +2,7 @@
 //! monitoring, such as ping times, have no equivalent and are omitted.
 
 use super::request::{Query, Topic};
-use super::topology::Topology;
+use crate::discovery::topology::Topology;
 use crate::resp::Frame;
 use sha2::{Digest, Sha256};
 use skink_replication::types::address::Endpoint;

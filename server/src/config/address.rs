@@ -1,4 +1,4 @@
-//! Peer addresses: an IP address or host name, and a port.
+//! Addresses in settings: an IP address or host name, and a port.
 
 use serde::Deserialize;
 use skink_replication::types::address::Endpoint;

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | This file | The event loop |
 //! | [`dispatch`] | The checks and the ordering that every request passes |
+//! | [`slots`] | Those of the checks that a shard adds |
 //! | [`handlers`] | The choice of the part that handles a request |
 //! | [`data`] | Commands on keys, scripts, statements and transactions |
 //! | [`session`] | The client's user, options and subscriptions |
@@ -16,7 +17,7 @@
 //! | [`deliveries`] | The confirmation and return of popped jobs |
 //! | [`pipeline`] | Buffers, unanswered requests and the order of replies |
 //!
-//! Only the first three see the whole [`Connection`]. To bound memory, the server stops reading from a client that
+//! Only the first four see the whole [`Connection`]. To bound memory, the server stops reading from a client that
 //! sends faster than it reads, unless that would be a [deadlock](pipeline::deadlock).
 
 mod admin;
@@ -28,6 +29,7 @@ mod handlers;
 mod pipeline;
 mod sentinel;
 mod session;
+mod slots;
 
 pub(crate) use sentinel::SentinelConnection;
 
@@ -450,6 +452,10 @@ impl Connection {
                 if let Some(denial) = &answer.denial {
                     self.log_denial(denial, "lua");
                 }
+                if let (Some(check), Some((violation, command))) = (&self.context.server.slot_check, &answer.tolerated)
+                {
+                    check.count(*violation, command, self.client.address());
+                }
                 if answer.has_watched_key_changed {
                     self.watches.invalidate();
                 }
@@ -519,7 +525,8 @@ impl Connection {
         if self.subscriptions.is_empty() || self.state != State::Open {
             return Ok(false);
         }
-        pubsub::deliver(cx, &self.subscriptions, &mut self.auth, &mut self.pipeline, bytes).map_err(|loss| {
+        let check = self.context.server.slot_check.as_ref();
+        pubsub::deliver(cx, &mut self.subscriptions, check, &mut self.auth, &mut self.pipeline, bytes).map_err(|loss| {
             if self.context.server.warning_limiter.may_log() {
                 tracing::warn!(client = %self.client.address(), "subscriber disconnected: {loss}");
             }

@@ -16,6 +16,7 @@ use crate::config::ServerConfig;
 use crate::discovery::sentinel::Sentinel;
 use crate::discovery::sentinel::clients::MasterClients;
 use crate::discovery::shards::Shards;
+use crate::discovery::slot_check::SlotCheck;
 use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
@@ -56,6 +57,8 @@ pub struct ServerContext {
     pub(crate) sentinel: Option<Arc<Sentinel>>,
     /// The shards, if the Redis Cluster protocol is enabled.
     pub(crate) shards: Option<Arc<Shards>>,
+    /// The check of requests against them, under the same condition.
+    pub(crate) slot_check: Option<SlotCheck>,
     /// Publish and subscribe.
     pub(crate) broker: Arc<Broker>,
     /// The clients that wait in blocking commands.

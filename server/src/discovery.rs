@@ -2,4 +2,5 @@
 
 pub(crate) mod sentinel;
 pub(crate) mod shards;
+pub(crate) mod slot_check;
 pub(crate) mod topology;

@@ -35,6 +35,7 @@ pub use commands::script::{ScriptName, ScriptRequest};
 pub use commands::transaction::transaction;
 pub use error::RequestError;
 pub(crate) use error::quote;
+pub(crate) use key_specs::listed_keys;
 pub use key_specs::{KeySpec, Search};
 pub use request::{
     AdminRequest, BackupRequest, ClientAttribute, CommandFilter, CommandQuery, ConnectionRequest, Credentials,

@@ -21,6 +21,7 @@ use crate::config::{ServerConfig, ShardMapError};
 use crate::context::{ServerContext, reconfigure};
 use crate::discovery::sentinel::Sentinel;
 use crate::discovery::shards::Shards;
+use crate::discovery::slot_check::SlotCheck;
 use crate::discovery::topology::Topology;
 use crate::history::{Event, History, Kind, Monitor};
 use crate::net::admission::Admission;
@@ -279,6 +280,7 @@ pub fn start_reporting(
         connection_capacity,
         clients,
         sentinel,
+        slot_check: shards.clone().map(SlotCheck::new),
         shards,
         broker: Broker::attach(&replica),
         waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),

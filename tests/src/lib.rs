@@ -13,7 +13,7 @@
 //! wire          a client that sends arbitrary bytes and returns the exact bytes of each reply
 //! watchdog      kills a test that hangs, and its servers
 //! tools         runs external programs
-//! redis_server  a real Redis to compare with
+//! redis_server  a real Redis to compare with; `valkey_cluster` has two nodes
 //! ```
 
 pub mod binary;
@@ -29,6 +29,7 @@ pub mod server;
 pub mod shards;
 pub mod small_disk;
 pub mod tools;
+pub mod valkey_cluster;
 pub mod wal;
 pub mod watchdog;
 pub mod wire;
@@ -39,6 +40,7 @@ pub use cluster::Cluster;
 pub use redis_server::RedisServer;
 pub use server::Server;
 pub use shards::Shards;
+pub use valkey_cluster::ValkeyCluster;
 pub use watchdog::Watchdog;
 pub use wire::Wire;
 

@@ -39,6 +39,11 @@ impl RedisServer {
     /// # Panics
     /// Panics if it does not start.
     pub fn start_program(program: &str, arguments: &[&str]) -> RedisServer {
+        RedisServer::start_each_time(program, || arguments.iter().map(ToString::to_string).collect())
+    }
+
+    /// Like [`RedisServer::start_program`], with new arguments for each attempt.
+    pub(crate) fn start_each_time(program: &str, mut arguments: impl FnMut() -> Vec<String>) -> RedisServer {
         let folder = tempfile::tempdir().expect("a folder for it");
         // Another process may take the port before Redis binds it, so retry with a new one.
         for _ in 0..10 {
@@ -50,7 +55,7 @@ impl RedisServer {
                 .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
                 .args(["--save", "", "--appendonly", "no", "--slowlog-log-slower-than", "-1", "--dir"])
                 .arg(folder.path())
-                .args(arguments)
+                .args(arguments())
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .spawn()
@@ -58,7 +63,9 @@ impl RedisServer {
             watchdog::adopt(Pid::from_child(&child));
             let asked = Instant::now();
             while child.try_wait().expect("a child can be watched").is_none() {
-                if Wire::try_connect(&address.to_string()).is_ok() {
+                // A cluster node listens for clients before it finds that its other port is taken.
+                let ping = |mut wire: Wire| wire.try_send(b"PING\r\n").and_then(|()| wire.try_reply());
+                if Wire::try_connect(&address.to_string()).and_then(ping).is_ok() {
                     return RedisServer { child, address: address.to_string(), _folder: folder };
                 }
                 assert!(asked.elapsed() < PATIENCE, "{program} does not get ready");
@@ -67,6 +74,11 @@ impl RedisServer {
             watchdog::forget(Pid::from_child(&child));
         }
         panic!("{program} does not start");
+    }
+
+    /// Returns its address, as `HOST:PORT`.
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
     /// Opens a byte-level connection.

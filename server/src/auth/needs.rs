@@ -143,6 +143,11 @@ impl<'a> Needs<'a> {
         }]
     }
 
+    /// Returns the keys that are needed by name.
+    pub(crate) fn named_keys(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.keys.iter().filter_map(|(keys, _)| if let Keys::One(name) = keys { Some(*name) } else { None })
+    }
+
     /// Returns whether the event history records any of the commands.
     pub(crate) fn is_audited(&self) -> bool {
         let specs = table::with_subcommands();

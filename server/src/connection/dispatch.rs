@@ -1,8 +1,8 @@
 //! Request dispatch: checks each request against its row in the command table, and decides when it starts.
 //!
 //! ```text
-//! dispatch: login --> database --> subscriptions --> parse --> permissions --> the transaction's queue
-//!                                                                   '--> execute: ordering --> handler
+//! dispatch: login --> database --> subscriptions --> parse --> permissions --> slots --> the transaction's queue
+//!                                                                                '--> execute: ordering --> handler
 //! ```
 
 use super::Connection;
@@ -12,6 +12,7 @@ use super::data::transaction::{self, QueueError};
 use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
+use crate::discovery::slot_check::{SlotCheck, Slots};
 use crate::redis::{
     self, ConnectionRequest, Flags, InMulti, LocalRequest, Request, RequestError, ScriptRequest, Shape, WaitsFor, table,
 };
@@ -22,8 +23,10 @@ use skink_engine::command::{Command, CommandError};
 use skink_engine::key::Space;
 use std::fmt::Display;
 
-pub(super) const NO_DATABASE: &str = "ERR this connection's last SELECT failed; reads and writes are rejected until it \
+const NO_DATABASE: &str = "ERR this connection's last SELECT failed; reads and writes are rejected until it \
     selects a database from 0 to 15, or sends RESET";
+const NO_DATABASE_ON_SHARD: &str = "ERR this connection's last SELECT failed, because a shard has only database 0; \
+    reads and writes are rejected until it sends SELECT 0 or RESET";
 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
@@ -38,7 +41,7 @@ impl Connection {
             return self.reject(error);
         }
         if self.database().is_none() && spec.needs_database() {
-            return self.reject(NO_DATABASE);
+            return self.reject(self.no_database_error());
         }
         if self.subscriptions.restrict(self.pipeline.output().version()) && !spec.rules.when_subscribed {
             let reason = subscriptions::refusal(spec.name);
@@ -53,6 +56,7 @@ impl Connection {
         let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
         let max = self.context.server.max_value_len();
         let monitored = self.context.server.feed.wants(spec).then(|| arguments.to_vec());
+        let listed = self.context.server.slot_check.as_ref().map(|_| Slots::of_arguments(spec, &arguments));
         let mut request = spec.parse(arguments);
         match &mut request {
             Ok(Request::Execute { command: Command { database, .. }, .. } | Request::Script { database, .. }) => {
@@ -69,6 +73,11 @@ impl Connection {
             && let Err(denial) = self.auth.authorize(needs)
         {
             return self.deny(&request, &denial);
+        }
+        if let Some(listed) = listed
+            && !self.check_slots(spec, listed, &mut request)
+        {
+            return;
         }
         if self.monitor.is_some() && (spec.needs_database() || matches!(request, Ok(Request::Execute { .. }))) {
             return self.reject("ERR Replica can't interact with the keyspace");
@@ -185,13 +194,18 @@ impl Connection {
         self.transaction.database().or(self.session.database())
     }
 
+    pub(super) fn no_database_error(&self) -> &'static str {
+        let is_shard = self.context.server.slot_check.as_ref().is_some_and(SlotCheck::is_shard);
+        if is_shard { NO_DATABASE_ON_SHARD } else { NO_DATABASE }
+    }
+
     /// Keeps the commands after a failed `SELECT` from running in the wrong database.
-    fn select_failed(&mut self) {
+    pub(super) fn select_failed(&mut self) {
         if self.transaction.is_open() { self.transaction.abort() } else { self.session.select(None) }
     }
 
     /// Replies with an error and aborts any open transaction.
-    fn reject(&mut self, error: impl Display) {
+    pub(super) fn reject(&mut self, error: impl Display) {
         self.transaction.abort();
         self.pipeline.error(error);
     }

@@ -7,7 +7,6 @@ use super::data::blocking::Blocking;
 use super::data::router::Router;
 use super::data::statements::{self, PendingStatements};
 use super::data::{scripts, transaction};
-use super::dispatch::NO_DATABASE;
 use super::drain::Stage;
 use super::pipeline::input::OUT_OF_REQUEST_MEMORY;
 use super::pipeline::operation::OperationResult;
@@ -245,7 +244,7 @@ impl Connection {
             self.watches.watch(&self.context, &mut self.pipeline, database, keys);
         } else {
             self.watches.refuse(None, keys);
-            self.pipeline.error(NO_DATABASE);
+            self.pipeline.error(self.no_database_error());
         }
     }
 
@@ -303,7 +302,7 @@ impl Connection {
 
     /// Handles `STATEMENT`.
     fn execute_statements(&mut self, text: Bytes, reply: StatementReply) {
-        let Some(database) = self.database() else { return self.pipeline.error(NO_DATABASE) };
+        let Some(database) = self.database() else { return self.pipeline.error(self.no_database_error()) };
         let statements = match statements::parse(&text, database, self.context.server.max_value_len(), &self.watches) {
             Ok(statements) => statements,
             Err(error) => return self.pipeline.error(error),
@@ -316,6 +315,9 @@ impl Connection {
         if needs_empty_queue && !self.pipeline.is_drained() {
             return self
                 .execute(Request::Connection(ConnectionRequest::Statement { text, reply }, WaitsFor::Everything));
+        }
+        if self.context.server.slot_check.is_some() && !self.check_statement_slots(&statements) {
+            return;
         }
         if reply == StatementReply::Cursor {
             return self.open_cursor(&statements);

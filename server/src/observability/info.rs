@@ -229,7 +229,13 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         ("Commandstats", Vec::new()),
         ("Errorstats", Vec::new()),
         ("Retention", restorable::info(replica)),
-        ("Cluster", vec![("cluster_enabled", "0".to_string())]),
+        (
+            "Cluster",
+            [("cluster_enabled", "0".to_string())]
+                .into_iter()
+                .chain(server.slot_check.iter().flat_map(|check| check.info()))
+                .collect(),
+        ),
     ];
     all.push(("Keyspace", keyspace(store)));
     all

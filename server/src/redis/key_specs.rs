@@ -1,8 +1,9 @@
 //! Which arguments of a command are keys: the key specifications of `COMMAND INFO`, and `COMMAND GETKEYS`.
 
+use super::arguments::is_keyword;
 use super::table::{self, CommandSpec};
 use super::{Request, RequestError, ScriptRequest};
-use crate::resp::{Arguments, Frame};
+use crate::resp::{Arguments, Frame, parse_integer};
 use bytes::Bytes;
 use skink_engine::command::Access;
 
@@ -55,6 +56,37 @@ impl KeySpec {
     pub(super) const fn counted(self) -> KeySpec {
         KeySpec { search: Search::Counted, ..self }
     }
+
+    /// Returns the keys of this run, or `None` if the arguments do not say where it ends.
+    fn find<'a>(&self, arguments: &'a [Bytes]) -> Option<impl Iterator<Item = &'a Bytes> + use<'a>> {
+        let rest = arguments.get(self.first as usize..).unwrap_or_default();
+        let run = match self.search {
+            Search::Fixed => {
+                let last = if self.last < 0 { arguments.len() as i64 + self.last } else { self.last };
+                rest.get(..usize::try_from(last + 1 - self.first).ok()?)?
+            }
+            Search::Counted => {
+                let (count, rest) = rest.split_first()?;
+                rest.get(..usize::try_from(parse_integer(count)?).ok().filter(|count| *count > 0)?)?
+            }
+            Search::After(keyword) => match rest.iter().position(|argument| is_keyword(argument, keyword)) {
+                Some(at) if self.last < 0 => {
+                    let rest = &rest[at + 1..];
+                    rest.len().is_multiple_of(2).then(|| &rest[..rest.len() / 2])?
+                }
+                Some(at) => rest.get(at + 1..at + 2).unwrap_or_default(),
+                None => &[],
+            },
+        };
+        Some(run.iter().step_by(self.step as usize))
+    }
+}
+
+/// Returns the arguments that are keys according to a command's row, without parsing them. There are none if a count of
+/// keys is invalid.
+pub(crate) fn listed_keys<'a>(spec: &'a CommandSpec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+    let runs = || spec.keys.iter().map(|keys| keys.find(arguments));
+    runs().all(|run| run.is_some()).then(runs).into_iter().flatten().flatten().flatten()
 }
 
 /// Returns the most that a command may do to a key, in the terms of Redis.
@@ -111,11 +143,8 @@ pub(super) fn keys_of(arguments: &[Bytes], with_flags: bool) -> Frame {
         command.footprint(&mut |key, access| parsed.push((Bytes::copy_from_slice(key.name), access)));
         (count, most) = (parsed.len(), if command.is_read_only() { Access::Read } else { Access::Write });
     }
-    let fixed = fixed(spec).flat_map(|&KeySpec { first, last, step, access, .. }| {
-        let last = if last < 0 { arguments.len() as i64 + last } else { last };
-        let keys = arguments.iter().take(last as usize + 1).skip(first as usize).step_by(step as usize);
-        keys.map(move |key| (key.clone(), access.min(most)))
-    });
+    let fixed = fixed(spec)
+        .flat_map(|run| run.find(arguments).into_iter().flatten().map(move |key| (key.clone(), run.access.min(most))));
     let keys = match spec.keys {
         _ if !are_movable(spec) => fixed.take(count).collect(),
         _ if let Ok(Request::Script { request: ScriptRequest::Run { keys, access, .. }, .. }) = &request => {

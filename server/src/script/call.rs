@@ -3,6 +3,7 @@
 
 use super::lua::{Sha, sha1};
 use crate::auth::denials::Denial;
+use crate::discovery::slot_check::{Reach, Slots, Violation};
 use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::ProtocolVersion;
 use crate::util::parse_hex;
@@ -64,6 +65,16 @@ impl Body {
         })
     }
 
+    /// Returns the slots of the declared keys, and of the commands beside the scripts.
+    pub(crate) fn slots(&self) -> Slots {
+        let slots = |step: &Step| match step {
+            Step::Script(_, ScriptRequest::Run { keys, .. }) => Slots::of(keys),
+            Step::Command(command) => Reach::of_command(command).slots,
+            Step::Script(..) | Step::Answered(_) => Slots::None,
+        };
+        self.steps().iter().map(slots).fold(Slots::None, Slots::and)
+    }
+
     /// Returns whether a client could observe that the call has run. Storing a script again does no harm.
     pub(crate) fn access(&self) -> Access {
         let access = |step: &Step| match step {
@@ -90,6 +101,9 @@ pub(crate) struct Answer {
     /// For how many microseconds the call has run. This follows the other fields as a varint.
     #[serde(skip)]
     pub(crate) run_us: Option<u64>,
+    /// The first command of a script that a shard would refuse. If there is one, it follows `run_us`.
+    #[serde(skip)]
+    pub(crate) tolerated: Option<(Violation, String)>,
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
@@ -113,16 +127,18 @@ pub(crate) fn compress_reply(reply: Bytes) -> io::Result<Bytes> {
 
 impl Answer {
     pub(crate) fn encode(&self) -> Bytes {
-        match self.run_us {
-            Some(run_us) => encode(&(self, run_us)),
-            None => encode(self),
+        match (self.run_us, &self.tolerated) {
+            (Some(run_us), Some(tolerated)) => encode(&(self, run_us, tolerated)),
+            (Some(run_us), None) => encode(&(self, run_us)),
+            (None, _) => encode(self),
         }
     }
 
     /// Decodes an answer, whose reply shares `bytes`.
     pub(crate) fn decode(bytes: &Bytes) -> postcard::Result<Answer> {
         let (answer, rest) = share(bytes, || postcard::take_from_bytes(bytes))?;
-        Ok(Answer { run_us: postcard::from_bytes(rest).ok(), ..answer })
+        let Ok((run_us, rest)) = postcard::take_from_bytes(rest) else { return Ok(answer) };
+        Ok(Answer { run_us: Some(run_us), tolerated: postcard::from_bytes(rest).ok(), ..answer })
     }
 
     /// Returns the reply to send to the client.

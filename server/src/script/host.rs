@@ -6,6 +6,7 @@ use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::auth::user::User;
 use crate::context::ServerContext;
+use crate::discovery::slot_check::{Reach, Slots, Verdict, Violation};
 use crate::history::{Event, Kind};
 use crate::observability::queries;
 use crate::proxy::errors::{check_clock, report_condition};
@@ -21,6 +22,7 @@ use skink_engine::command::family::sort::Lookup;
 use skink_engine::command::{Access, Action, Command, CommandError, Flush, KeyspaceCommand, Reply};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
+use skink_engine::key::slot::Slot;
 use skink_replication::paxos::ReplicaId;
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -38,13 +40,15 @@ pub(super) struct Environment {
     /// Weak, because a stuck script must not keep the data directory open.
     server: Weak<ServerContext>,
     feed: Arc<Feed>,
+    pub(super) checks_slots: bool,
     is_cancelled: Arc<AtomicBool>,
 }
 
 impl Environment {
     pub(super) fn new(server: Weak<ServerContext>) -> Environment {
         let feed = server.upgrade().map(|server| Arc::clone(&server.feed)).unwrap_or_default();
-        Environment { server, feed, is_cancelled: Arc::default() }
+        let checks_slots = server.upgrade().is_some_and(|server| server.slot_check.is_some());
+        Environment { server, feed, checks_slots, is_cancelled: Arc::default() }
     }
 
     pub(super) fn begin_round(&mut self, is_cancelled: Arc<AtomicBool>) {
@@ -67,6 +71,10 @@ pub(super) struct Execution<'a> {
     /// `None` has all permissions.
     pub(super) user: Option<&'a User>,
     pub(super) denial: Option<Denial>,
+    /// The slots that the call has declared or touched, if the server checks slots.
+    pub(super) slots: Option<Slots>,
+    /// The first command of a script that a shard would refuse.
+    pub(super) tolerated: Option<(Violation, String)>,
     /// The peers for which `PUBSUB` no longer waits.
     pub(super) silent_peers: BTreeSet<ReplicaId>,
 }
@@ -108,6 +116,37 @@ impl Execution<'_> {
             Reply::Failed(error) if error.is_limit() => Err(over_limit(&error)),
             reply => Ok(shape.present(reply)),
         }
+    }
+
+    /// Aborts the call if a script's command leaves the call's slot or this shard (P2). The script must not catch that,
+    /// because it would end with half of its effects.
+    fn check_slots(&mut self, spec: &CommandSpec, request: &Request) -> Result<(), Abort> {
+        let Some(before) = self.slots else { return Ok(()) };
+        let server = self.environment.server()?;
+        let Some(check) = &server.slot_check else { return Ok(()) };
+        let reach = Reach::of_request(spec, request);
+        let slots = before.and(reach.slots);
+        self.slots = Some(slots);
+        // The slots that the call already had have been judged.
+        let error = match (check.judge(reach.in_slots(if slots == before { Slots::None } else { slots })), slots) {
+            (Verdict::Accept, _) => return Ok(()),
+            (Verdict::Tolerate(violation), _) => {
+                self.tolerated.get_or_insert_with(|| (violation, format!("{} in a script", spec.name)));
+                return Ok(());
+            }
+            (Verdict::Redirect(redirect), _) => redirect.to_string(),
+            (Verdict::Refuse(_), Slots::Several(own, other)) => {
+                let needs = Needs::of_request(spec, request);
+                let key = needs.named_keys().find(|key| Slot::of(key) == other);
+                let name = key.map_or("a channel".into(), |key| format!("the key '{}'", redis::quote(key)));
+                format!(
+                    "CROSSSLOT the script runs in slot {own} and uses {name} in slot {other}, so it had no effect; \
+                     give all of its keys the same hash tag"
+                )
+            }
+            (Verdict::Refuse(violation), _) => format!("{violation} (in a script, which had no effect)"),
+        };
+        Err(Abort::Unavailable(error))
     }
 
     fn authorize(&self, spec: &CommandSpec, request: &Result<Request, RequestError>) -> Result<(), Denial> {
@@ -203,6 +242,9 @@ impl Host for ScriptHost<'_, '_> {
         let writes = || matches!(&request, Ok(Request::Execute { command, .. }) if !command.is_read_only());
         if self.access == Access::Read && (spec.flags.has(Flags::WRITE) || writes()) {
             return Ok(Frame::error(READ_ONLY));
+        }
+        if let Ok(request) = &request {
+            self.execution.check_slots(spec, request)?;
         }
         if let Some(arguments) = monitored {
             feed.push(self.database, "lua", spec, &arguments);

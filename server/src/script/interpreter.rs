@@ -93,8 +93,15 @@ impl Interpreter {
             }
             None => None,
         };
-        let execution =
-            Execution { environment: &self.environment, draft, user, denial: None, silent_peers: BTreeSet::new() };
+        let execution = Execution {
+            environment: &self.environment,
+            draft,
+            user,
+            denial: None,
+            slots: self.environment.checks_slots.then(|| body.slots()),
+            tolerated: None,
+            silent_peers: BTreeSet::new(),
+        };
         let mut run = CallRun {
             vm,
             current_script,
@@ -121,10 +128,10 @@ impl Interpreter {
                 true
             }
         };
-        let CallRun { reply, has_watched_key_changed, execution: Execution { denial, draft, .. }, .. } = run;
+        let CallRun { reply, has_watched_key_changed, execution: Execution { denial, tolerated, draft, .. }, .. } = run;
         let reply = call::compress_reply(reply.freeze()).map_err(|error| error.to_string())?;
         let run_us = Some(rounded_micros(began.elapsed()));
-        let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us };
+        let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us, tolerated };
         if is_aborted {
             return Ok(Ending::Discard(answer.encode()));
         }

@@ -51,7 +51,7 @@ pub fn sha1(source: &[u8]) -> Sha {
 pub enum Abort {
     /// The call has exceeded a limit, or cannot run as it is. Holds the reason, without an error code.
     Rejected(String),
-    /// A condition of the server has ended the call. Holds the error reply, whose code names that condition.
+    /// A condition of the server, or a key that it does not serve, has ended the call. Holds the reply, with its code.
     Unavailable(String),
 }
 

@@ -61,6 +61,12 @@ pub fn run(
             });
             let shared = Arc::clone(&server);
             tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica, reports).await });
+            let shared = Arc::clone(&server);
+            tokio::task::spawn_local(async move {
+                if let Some(check) = &shared.slot_check {
+                    check.watch_channels(&shared.broker).await;
+                }
+            });
             // A standalone server is always the master.
             if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
                 let shared = Arc::clone(&server);

@@ -251,6 +251,10 @@ impl Registry {
         affected.for_each(|it| it.lose(loss, &mut self.message_bytes));
     }
 
+    pub(super) fn wake_all(&mut self) {
+        self.subscribers.values_mut().filter_map(|it| it.waker.take()).for_each(Waker::wake);
+    }
+
     /// Takes a subscriber's next messages until they reach `bytes`. The next message or its loss wakes `waker`.
     pub(super) fn take(&mut self, id: u64, bytes: usize, waker: &Waker) -> Result<Vec<MatchedMessage>, Loss> {
         let mut taken = Vec::new();

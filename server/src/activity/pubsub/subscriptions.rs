@@ -45,6 +45,10 @@ impl Subscriptions {
         Kind::ALL.into_iter().zip(&self.names).flat_map(|(kind, names)| names.iter().map(move |name| (kind, name)))
     }
 
+    pub(crate) fn first(&self, kind: Kind) -> Option<&Bytes> {
+        self.names[kind as usize].first()
+    }
+
     /// Returns whether most commands are [refused](refusal): in RESP2, a client could not tell a reply from a message.
     pub(crate) fn restrict(&self, version: ProtocolVersion) -> bool {
         !self.is_empty() && version == ProtocolVersion::Resp2

@@ -5,6 +5,7 @@ use crate::auth::needs::Needs;
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::context::ServerContext;
+use crate::discovery::slot_check::Slots;
 use crate::redis::{
     CommandSpec, ConnectionRequest, InMulti, LocalRequest, PubSubRequest, Request, RequestError, Shape, WaitsFor,
 };
@@ -12,6 +13,7 @@ use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use skink_engine::command::{CommandError, Precondition};
 use skink_engine::key::Space;
+use skink_engine::key::slot::Slot;
 use thiserror::Error;
 
 /// The bytes of replies to a transaction's local requests after which those with long replies fail.
@@ -62,6 +64,8 @@ enum State {
         bytes: usize,
         /// The database of the last queued `SELECT`.
         database: Option<Space>,
+        /// The slots of the commands, if the server checks slots.
+        slots: Slots,
     },
     /// A command was rejected. Later ones are discarded, and `EXEC` fails.
     Aborted,
@@ -110,6 +114,17 @@ impl Transaction {
         if let State::Queuing { database, .. } = self.0 { database } else { None }
     }
 
+    pub(crate) fn slots(&self) -> Slots {
+        if let State::Queuing { slots, .. } = self.0 { slots } else { Slots::None }
+    }
+
+    /// Records the slot of a request that is about to be queued, if a transaction is open.
+    pub(crate) fn add_slot(&mut self, slot: Slot) {
+        if let State::Queuing { slots, .. } = &mut self.0 {
+            *slots = slots.and(Slots::One(slot));
+        }
+    }
+
     /// Returns what `EXEC` waits for.
     pub(crate) fn waits_for(&self, watches: &Watches) -> WaitsFor {
         if self.requests().iter().any(|queued| matches!(queued.request, Ok(Request::Connection(..)))) {
@@ -143,7 +158,7 @@ impl Transaction {
         if self.is_open() {
             return pipeline.error("ERR MULTI calls can not be nested");
         }
-        self.0 = State::Queuing { commands: Vec::new(), bytes: 0, database: None };
+        self.0 = State::Queuing { commands: Vec::new(), bytes: 0, database: None, slots: Slots::None };
         pipeline.ok();
     }
 

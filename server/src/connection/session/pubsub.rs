@@ -12,8 +12,9 @@ use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::operation::{self, Operation, OperationResult};
 use crate::context::ServerContext;
+use crate::discovery::slot_check::SlotCheck;
 use crate::proxy::errors::refusal_text;
-use crate::redis::{Flags, PubSubRequest, Question};
+use crate::redis::{Flags, PubSubRequest, Question, SubscriptionKind};
 use crate::resp::Frame;
 use skink_engine::position::Instance;
 use skink_replication::batch::Refusal;
@@ -123,7 +124,8 @@ impl Prepared {
 /// Moves messages to the output until it has `bytes`. Returns whether there were any. An error ends the connection.
 pub(crate) fn deliver(
     cx: &Context<'_>,
-    subscriptions: &Subscriptions,
+    subscriptions: &mut Subscriptions,
+    slot_check: Option<&SlotCheck>,
     auth: &mut Auth,
     pipeline: &mut Pipeline,
     bytes: usize,
@@ -145,6 +147,15 @@ pub(crate) fn deliver(
         }
         message.write(&mut output.writer());
     }
+    // After the last message, an unrequested `sunsubscribe` makes libraries subscribe at the channel's new shard.
+    let has_moved = messages.is_empty()
+        && bytes > 0
+        && subscriptions.is_settled()
+        && slot_check.zip(subscriptions.first(SubscriptionKind::Shard)).is_some_and(|(check, it)| check.has_moved(it));
+    if has_moved {
+        subscriptions.remove(SubscriptionKind::Shard, Vec::new()).write(&mut output.writer());
+        subscriptions.commit();
+    }
     output.update_charge();
-    Ok(!messages.is_empty())
+    Ok(has_moved || !messages.is_empty())
 }

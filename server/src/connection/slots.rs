@@ -1,0 +1,84 @@
+//! Applies the [slot check](crate::discovery::slot_check) to a connection's requests.
+
+use super::Connection;
+use crate::discovery::shards::Redirect;
+use crate::discovery::slot_check::{Reach, Slots, Verdict, Violation};
+use crate::redis::{CommandSpec, ConnectionRequest, Flags, InMulti, Request, RequestError};
+use crate::statement::Statement;
+use std::fmt::Display;
+
+impl Connection {
+    /// Returns whether a request may go on, and otherwise answers it. `listed` are the slots of its arguments.
+    #[inline(never)]
+    pub(super) fn check_slots(
+        &mut self,
+        spec: &CommandSpec,
+        listed: Slots,
+        request: &mut Result<Request, RequestError>,
+    ) -> bool {
+        let reach = match &*request {
+            // Valkey does not compare the watched keys with the queued ones. `WATCH` has checked that they are here.
+            Ok(Request::Connection(ConnectionRequest::Exec, _)) => self.transaction.slots().into(),
+            // It is an error wherever its keys are.
+            Ok(Request::Connection(ConnectionRequest::Watch(_), _)) if self.transaction.is_open() => return true,
+            Ok(request) => Reach::of_request(spec, request),
+            Err(_) => listed.into(),
+        };
+        match self.judge(spec.name, reach) {
+            Verdict::Accept | Verdict::Tolerate(_) => {}
+            Verdict::Refuse(violation) if spec.flags.has(Flags::SELECTS_DATABASE) => {
+                self.select_failed();
+                self.pipeline.error(violation);
+                return false;
+            }
+            // As in Valkey, these are errors in the arguments, which do not abort a transaction.
+            Verdict::Refuse(violation @ (Violation::OtherDatabase | Violation::SortBy | Violation::SortGet)) => {
+                *request = Err(RequestError::Other(violation.to_string().trim_start_matches("ERR ").to_owned().into()));
+            }
+            Verdict::Refuse(violation) => return self.turn_away(spec, request, violation),
+            Verdict::Redirect(redirect) => return self.turn_away(spec, request, redirect),
+        }
+        if let Some(slot) = reach.slots.first() {
+            self.transaction.add_slot(slot);
+        }
+        true
+    }
+
+    /// Returns whether the statements of a request may run, and otherwise answers it. It can only be redirected as a
+    /// whole, so they all need the same slot.
+    pub(super) fn check_statement_slots(&mut self, statements: &[Statement]) -> bool {
+        let reach = statements.iter().map(Reach::of_statement).fold(Reach::default(), Reach::and);
+        match self.judge("statement", reach) {
+            Verdict::Accept | Verdict::Tolerate(_) => return true,
+            Verdict::Refuse(violation) => self.pipeline.error(violation),
+            Verdict::Redirect(redirect) => self.pipeline.error(redirect),
+        }
+        self.pipeline.calls_mut().deny();
+        false
+    }
+
+    /// Judges a request, and does the counting that its verdict calls for.
+    fn judge(&self, command: &str, reach: Reach) -> Verdict {
+        let Some(check) = &self.context.server.slot_check else { return Verdict::Accept };
+        let verdict = check.judge(reach);
+        match verdict {
+            Verdict::Tolerate(violation) => check.count(violation, command, self.client.address()),
+            // A worker may drop the job that it could not record, so this failure makes unconfirmed jobs return.
+            Verdict::Redirect(Redirect::Down) => self.context.counters.refused.add(1),
+            _ => {}
+        }
+        verdict
+    }
+
+    /// Rejects a request, with the effects of any other rejection. Returns `false`.
+    fn turn_away(&mut self, spec: &CommandSpec, request: &Result<Request, RequestError>, error: impl Display) -> bool {
+        self.pipeline.calls_mut().deny();
+        if let Ok(Request::Connection(ConnectionRequest::Watch(keys), _)) = request {
+            self.watches.refuse(self.session.database(), keys);
+        } else if spec.rules.in_multi == InMulti::Ends {
+            self.transaction.discard(&mut self.watches);
+        }
+        self.reject(error);
+        false
+    }
+}

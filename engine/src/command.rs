@@ -82,8 +82,8 @@ pub use range::{Order, Range, RangeQuery};
 pub use reply::sequence::{Form, Item, Sequence};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub(crate) use settings::AtomicSettings;
-pub use settings::Settings;
-pub use shard_state::{ShardState, SplitId};
+pub use settings::{EvaluationSettings, Settings};
+pub use shard_state::{EndedSplits, ShardChange, ShardState, SplitId, SplitStep};
 pub(crate) use sizes::CHUNK_LEN;
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, MAX_CHANNEL_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS,
@@ -150,6 +150,8 @@ pub enum Action {
     SetNotifications(Notifications),
     /// The command of a statement on one collection.
     Row(RowCommand),
+    /// Takes a step of a split: [`Reply::Written`]. It is never part of a transaction.
+    ChangeShard(ShardChange),
 }
 
 /// Implements the conversion of each family's command into its variant of [`Action`].
@@ -224,7 +226,8 @@ impl Command {
             Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
             Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
             Action::Keyspace(command) => matches!(command.describe().keys, Keys::Transfer { .. }),
-            Action::HyperLogLog(_) | Action::Finalize(_) | Action::Apply(_) | Action::SetNotifications(_) => false,
+            Action::HyperLogLog(_) | Action::Apply(_) => false,
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => false,
             _ => true,
         })
     }

@@ -169,7 +169,7 @@ impl Engine {
 
     /// Returns the cluster version of the state. It trails the decided version while older commands are replayed.
     pub fn version(&self) -> ClusterVersion {
-        self.store.settings().version
+        self.store.evaluation_settings().version
     }
 
     /// Returns the highest cluster version known to be decided. A command that is ordered from now on executes at this

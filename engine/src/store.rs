@@ -29,7 +29,9 @@ pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
-use crate::command::{AtomicSettings, EventClass, ResidentTrees, Settings};
+use crate::command::{
+    AtomicSettings, CommandError, EvaluationSettings, EventClass, ResidentTrees, Settings, ShardState,
+};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::env::memory::MemoryBudget;
@@ -72,6 +74,8 @@ pub struct Store {
     expired_reads: Mutex<BTreeSet<KeyBuf>>,
     /// During a hand-off, those of the donor's cut.
     settings: AtomicSettings,
+    /// See [`Store::take_shard_states`].
+    shard_states: Mutex<Vec<ShardState>>,
     /// The highest instance with a command that was executed out of order. See [`Store::note_ahead`].
     ahead: AtomicU64,
     /// Whether a hand-off is being received. See [`Store::set_adopting`].
@@ -97,7 +101,7 @@ impl Store {
         manifest: &Manifest,
         next_generation: Generation,
     ) -> Store {
-        let cuts = manifest.segments.iter().enumerate();
+        let (cuts, settings) = (manifest.segments.iter().enumerate(), settings_of(manifest));
         Store {
             data,
             deferral_limit: DeferralLimit::new(manifest.segments.len()),
@@ -111,7 +115,8 @@ impl Store {
             changes: Arc::default(),
             outbox: Mutex::default(),
             expired_reads: Mutex::default(),
-            settings: AtomicSettings::new(settings_of(manifest)),
+            settings: AtomicSettings::new(settings),
+            shard_states: Mutex::new(Vec::from_iter(Some(settings.shard_state).filter(|it| *it != ShardState::Active))),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             collection_work: AtomicU64::new(0),
@@ -120,10 +125,37 @@ impl Store {
         }
     }
 
-    /// Returns the state's replicated settings.
-    #[inline]
+    /// Returns the state's replicated settings. This takes a lock, so requests use one of the next three methods.
     pub fn settings(&self) -> Settings {
         self.settings.get()
+    }
+
+    /// Returns the settings that evaluation depends on.
+    #[inline]
+    pub fn evaluation_settings(&self) -> EvaluationSettings {
+        self.settings.for_evaluation()
+    }
+
+    /// Returns whether the cluster serves its slots, as far as this replica has executed the log.
+    #[inline]
+    pub fn shard_state(&self) -> ShardState {
+        if self.settings.is_active() { ShardState::Active } else { self.settings().shard_state }
+    }
+
+    /// Checks that the state may be shown to a client. [`Store::execute`], [`Store::read_local`] and drafts do so
+    /// themselves. Whoever answers a data request from [`Store::read`], a count or a pinned cut must call this.
+    ///
+    /// # Errors
+    /// [`CommandError::Inactive`] unless the cluster is active.
+    #[inline]
+    pub fn check_active(&self) -> Result<(), CommandError> {
+        if self.settings.is_active() { Ok(()) } else { Err(CommandError::Inactive) }
+    }
+
+    /// Takes the shard states that this replica has entered since the last call, in order. The first call includes that
+    /// of the startup checkpoint, unless it is active.
+    pub fn take_shard_states(&self) -> Vec<ShardState> {
+        std::mem::take(&mut self.shard_states.lock())
     }
 
     /// Sets the state's settings, for example to those of a donor's cut. No command may be in flight.
@@ -132,7 +164,11 @@ impl Store {
     /// Panics unless their version is [recorded](crate::engine::Engine::record_version) (U2).
     pub fn set_settings(&self, settings: Settings) {
         assert!(settings.version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
-        self.settings.set(settings);
+        if self.settings.replace(settings).shard_state != settings.shard_state {
+            self.shard_states.lock().push(settings.shard_state);
+            // Blocked clients examine their keys again, and so learn of the change.
+            self.changes.record_all();
+        }
     }
 
     /// Takes the messages that have been published up to `executed`. Every command up to there must have been executed
@@ -143,7 +179,7 @@ impl Store {
 
     #[cold]
     fn note_expired(&self, key: Key<'_>) {
-        if self.settings().notifications.include(EventClass::Expired) {
+        if self.evaluation_settings().notifications.include(EventClass::Expired) {
             let mut keys = self.expired_reads.lock();
             if keys.len() < MAX_EXPIRED_READS >> (key.name.len() >> 12) {
                 keys.insert(key.to_buf());

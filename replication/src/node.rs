@@ -660,7 +660,9 @@ impl Node {
     /// Proposes the deletion of expired keys. A follower does so only while subscribers wait for their events.
     pub fn sweep(&mut self, keys: Vec<KeyBuf>) {
         let engine = &self.core.cx.engine;
-        if !self.core.ordering.leads() && !engine.store().settings().notifications.include(EventClass::Expired) {
+        if !self.core.ordering.leads()
+            && !engine.store().evaluation_settings().notifications.include(EventClass::Expired)
+        {
             return;
         }
         let max_len = crate::batch::max_len(engine, Some(MAX_SWEEP_BYTES / 8));

@@ -27,8 +27,8 @@ pub(super) mod pending;
 
 use super::encoding::shared;
 use super::{
-    Action, ClusterVersion, Command, CommandError, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
-    MAX_V7_KEY_LEN, Message, OpenTrees, Publish, Reply, Settings, Stored, TreeId, View,
+    Action, ClusterVersion, Command, CommandError, EvaluationSettings, EventClass, KeyEvent, Limit, MAX_KEY_LEN,
+    MAX_KEYS_PER_COMMAND, MAX_V7_KEY_LEN, Message, OpenTrees, Publish, Reply, Stored, TreeId, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -278,7 +278,7 @@ pub(super) struct Evaluation<'a> {
     earlier_work: u64,
     /// The limit that work is charged to.
     work_limit: Limit,
-    settings: Settings,
+    settings: EvaluationSettings,
     effects: Effects,
     messages: Vec<Message>,
 }

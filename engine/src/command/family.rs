@@ -66,6 +66,7 @@ impl Action {
             Action::Delivery(command) => command.describe(),
             Action::Apply(apply) => Description::barrier(apply.since()),
             Action::SetNotifications(_) => Description::barrier(Since::V7),
+            Action::ChangeShard(_) => Description::barrier(Since::V8),
             Action::Finalize(version) => Description::barrier((*version).into()),
         }
     }
@@ -90,7 +91,9 @@ impl Action {
             Action::Publish(command) => command.evaluate(cx),
             Action::Delivery(command) => command.evaluate(cx),
             // The settings are not a record, so the store changes them itself.
-            Action::Finalize(_) | Action::SetNotifications(_) => Ok(Reply::Written(cx.context.revision)),
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => {
+                Ok(Reply::Written(cx.context.revision))
+            }
         }
     }
 }

@@ -279,6 +279,12 @@ pub enum CommandError {
     /// A read or a draft does not fit in this replica's memory. An ordered write never has this error.
     #[error(transparent)]
     OutOfMemory(OutOfMemory),
+    /// The cluster is not [active](super::ShardState::Active).
+    #[error(
+        "this cluster serves no data, because it is retired for a split or is a new shard that is not activated yet; \
+         the request was not executed"
+    )]
+    Inactive,
 }
 
 impl CommandError {
@@ -299,6 +305,7 @@ impl CommandError {
             CommandError::ReplyLost => "UNCERTAIN",
             CommandError::NoGroup(_) => "NOGROUP",
             CommandError::GroupExists => "BUSYGROUP",
+            CommandError::Inactive => "CLUSTERDOWN",
             _ => "ERR",
         }
     }

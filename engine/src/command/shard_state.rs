@@ -10,11 +10,19 @@
 //!
 //! The old cluster's log alone decides a split: a part is activated only after the old cluster is `Replaced` with the
 //! same id, and that state is final. At most one cluster therefore serves a slot (P1).
+//!
+//! Each transition is an ordered [`ShardChange`], which conflicts with all other commands. While a cluster is not
+//! active, the store refuses [data requests](Command::is_data_request) before it evaluates them.
 
+use super::{Action, Command, CommandError, Context, DeliveryCommand, Guard, KeyspaceCommand, Reply};
+use crate::key::Space;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
+
+/// The number of ended splits that a cluster remembers.
+const MAX_ENDED_SPLITS: usize = 8;
 
 /// Identifies one attempt at a split. It is random, and written as 16 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,5 +84,116 @@ impl ShardState {
             ShardState::Active => None,
             ShardState::Retired(split) | ShardState::Replaced(split) | ShardState::Pending(split) => Some(split),
         }
+    }
+}
+
+impl fmt::Display for ShardState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.split() {
+            Some(split) => write!(f, "{} in split {split}", self.name()),
+            None => f.write_str(self.name()),
+        }
+    }
+}
+
+/// The latest splits after which a cluster became active, newest first. If it retired for one of them again, parts that
+/// lack the writes in between could replace it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct EndedSplits([Option<SplitId>; MAX_ENDED_SPLITS]);
+
+impl EndedSplits {
+    /// Returns the split that has ended last, if any.
+    pub fn last(&self) -> Option<SplitId> {
+        self.0[0]
+    }
+
+    fn contains(&self, split: SplitId) -> bool {
+        self.0.contains(&Some(split))
+    }
+
+    fn with(mut self, split: SplitId) -> EndedSplits {
+        if !self.contains(split) {
+            self.0.rotate_right(1);
+            self.0[0] = Some(split);
+        }
+        self
+    }
+}
+
+/// A transition between two [states](ShardState).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SplitStep {
+    /// From active to retired.
+    Retire,
+    /// From retired to active.
+    Cancel,
+    /// From retired to replaced.
+    Replace,
+    /// From pending to active.
+    Activate,
+}
+
+/// Takes a step of a split. It succeeds if the cluster is in the state before or after that step of that split.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardChange {
+    /// The step.
+    pub step: SplitStep,
+    /// The split.
+    pub split: SplitId,
+    /// The [last ended split](EndedSplits::last) when the change was proposed. An active cluster retires only if no
+    /// other has ended since, because a proposal can be ordered long after its client has given up.
+    pub last_ended: Option<SplitId>,
+}
+
+impl ShardChange {
+    pub(super) fn apply(
+        self,
+        state: ShardState,
+        ended: EndedSplits,
+    ) -> Result<(ShardState, EndedSplits), CommandError> {
+        let ShardChange { step, split, last_ended } = self;
+        let (before, after) = match step {
+            SplitStep::Retire => (ShardState::Active, ShardState::Retired(split)),
+            SplitStep::Cancel => (ShardState::Retired(split), ShardState::Active),
+            SplitStep::Replace => (ShardState::Retired(split), ShardState::Replaced(split)),
+            SplitStep::Activate => (ShardState::Pending(split), ShardState::Active),
+        };
+        let obstacle = match state {
+            _ if state != before && state != after => format!("this step needs a cluster that is {before}"),
+            ShardState::Active if step == SplitStep::Retire && ended.contains(split) => {
+                format!("split {split} has ended, so use a new id")
+            }
+            ShardState::Active if step == SplitStep::Retire && ended.last() != last_ended => {
+                "another split has ended since this request was sent".into()
+            }
+            // A cancellation also ends a split whose retirement is still in flight.
+            _ if after == ShardState::Active => return Ok((after, ended.with(split))),
+            _ => return Ok((after, ended)),
+        };
+        Err(CommandError::Other(format!("the cluster is {state}, and nothing has changed: {obstacle}").into()))
+    }
+}
+
+impl Command {
+    /// Returns whether the command reads or writes for a client. The others change the settings, remove what no client
+    /// can see any more, settle deliveries, or only check the guard of a script round.
+    pub fn is_data_request(&self) -> bool {
+        match &self.action {
+            Action::Transaction(transaction) => !transaction.commands.is_empty() || transaction.guard.is_none(),
+            Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => false,
+            Action::Delivery(DeliveryCommand::Return { .. }) => false,
+            action => !action.is_on_settings() && self.database != Space::DELIVERIES,
+        }
+    }
+
+    /// Returns the reply of a cluster that is not active, unless it executes the command. A failed guard comes first,
+    /// because all transactions of a round must have the same fate (L2).
+    #[cold]
+    pub(crate) fn refusal_while_inactive(&self, context: Context) -> Option<Reply> {
+        let guard = if let Action::Apply(apply) = &self.action { Some(apply.guard) } else { self.guard() };
+        if guard.is_some_and(|guard| guard != Guard::of(context)) {
+            return Some(Reply::Aborted);
+        }
+        self.is_data_request().then_some(Reply::Failed(CommandError::Inactive))
     }
 }

@@ -117,6 +117,9 @@ impl Draft {
     /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
         let engine = upgrade(&self.engine)?;
+        if let Err(error) = engine.store.check_active() {
+            return Ok(Reply::Failed(error));
+        }
         let Context { revision, now_ms, .. } = self.context();
         let earlier_commands = self.steps.command_count();
         let mut keys = 0;

@@ -30,17 +30,19 @@ impl Store {
     /// On a full disk, retry once space is available. After corruption or an IO error, the caller must not write to the
     /// engine again.
     pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
+        if !self.settings.is_active()
+            && let Some(reply) = command.refusal_while_inactive(context)
+        {
+            return Ok(reply);
+        }
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
-        if let Action::Finalize(_) | Action::SetNotifications(_) = command.action {
-            let settings = self.settings().after(&command.action);
-            self.data.record_version(settings.version)?;
-            self.set_settings(settings);
-            return Ok(Reply::Written(context.revision));
+        if command.action.is_on_settings() {
+            return self.change_settings(&command.action, context.revision);
         }
         if let Some(Prepared { reply, effects, messages, work }) =
-            command.prepared(context, || self.settings().version, || self.is_in_order(context.revision))
+            command.prepared(context, || self.evaluation_settings().version, || self.is_in_order(context.revision))
         {
             debug_assert!(
                 !command.is_transaction()
@@ -58,7 +60,7 @@ impl Store {
         }
         // Evaluating the refusal would lock and install all segments.
         if let Action::Apply(apply) = &command.action
-            && let Some(reply) = apply.refusal(context, self.settings().version)
+            && let Some(reply) = apply.refusal(context, self.evaluation_settings().version)
         {
             return Ok(reply);
         }
@@ -69,6 +71,17 @@ impl Store {
             return self.evaluate_and_apply(command, context, evaluate_with_work);
         }
         result
+    }
+
+    #[cold]
+    fn change_settings(&self, action: &Action, revision: Revision) -> Result<Reply, Fault> {
+        let settings = match self.settings().after(action) {
+            Ok(settings) => settings,
+            Err(error) => return Ok(Reply::Failed(error)),
+        };
+        self.data.record_version(settings.version)?;
+        self.set_settings(settings);
+        Ok(Reply::Written(revision))
     }
 
     /// Executes the first of these consecutive commands as a run, if at least two are on the same collection alone, and
@@ -87,7 +100,7 @@ impl Store {
         let mut rest = commands.clone();
         let Some((first, context)) = rest.next() else { return Ok(Vec::new()) };
         let Some(key) = first.run_key() else { return Ok(Vec::new()) };
-        if rest.next().is_none_or(|(second, _)| second.run_key() != Some(key)) {
+        if rest.next().is_none_or(|(second, _)| second.run_key() != Some(key)) || !self.settings.is_active() {
             return Ok(Vec::new());
         }
         let (base, mut max_len) = (view_of(self, first), usize::MAX);
@@ -168,7 +181,7 @@ impl Store {
         if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = command.action {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
         }
-        if self.settings().notifications.depend_on_old_records()
+        if self.evaluation_settings().notifications.depend_on_old_records()
             && !self.is_in_order(context.revision)
             && command.is_blind()
         {
@@ -243,6 +256,9 @@ impl Store {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        if let Err(error) = self.check_active() {
+            return Ok(Some(Reply::Failed(error)));
+        }
         let max_value_len = self.data.format.shape.max_value_len as usize;
         if !command.reaches_nodes() {
             match read_local(command, &self.lock_for(command)?, time, max_value_len, None) {

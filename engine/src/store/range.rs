@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::view;
-use crate::command::{Command, Order, Range, Reply, Settings};
+use crate::command::{Command, EvaluationSettings, Order, Range, Reply};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_large, read_local};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
@@ -224,7 +224,8 @@ impl PinnedCut {
         self.segments.iter().map(|cut| u64::from(cut.totals.spaces.of(space).keys)).sum()
     }
 
-    pub(super) fn store(&self) -> &Store {
+    /// Returns the store that the cut was pinned from.
+    pub fn store(&self) -> &Store {
         &self.store
     }
 
@@ -274,8 +275,8 @@ impl PinnedCut {
 }
 
 impl View for PinnedCut {
-    fn settings(&self) -> Settings {
-        self.store.settings()
+    fn settings(&self) -> EvaluationSettings {
+        self.store.evaluation_settings()
     }
 
     fn note_expired(&self, key: Key<'_>) {

@@ -10,7 +10,7 @@
 //!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
-use crate::command::{Command, Footprint, Order, Range, Settings, Stored, View, Walk};
+use crate::command::{Command, EvaluationSettings, Footprint, Order, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -114,8 +114,8 @@ impl<'a> Snapshot<'a> {
 }
 
 impl View for Snapshot<'_> {
-    fn settings(&self) -> Settings {
-        self.store.settings()
+    fn settings(&self) -> EvaluationSettings {
+        self.store.evaluation_settings()
     }
 
     fn note_expired(&self, key: Key<'_>) {

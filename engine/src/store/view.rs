@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::range::merge;
-use crate::command::{MAX_KEY_LEN, Order, Range, Settings};
+use crate::command::{EvaluationSettings, MAX_KEY_LEN, Order, Range};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
@@ -65,8 +65,8 @@ impl<'s> Locked<'s> {
 }
 
 impl View for Locked<'_> {
-    fn settings(&self) -> Settings {
-        self.store.settings()
+    fn settings(&self) -> EvaluationSettings {
+        self.store.evaluation_settings()
     }
 
     fn note_expired(&self, key: Key<'_>) {

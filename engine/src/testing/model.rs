@@ -17,6 +17,7 @@ mod list;
 mod matching;
 mod row;
 mod set;
+mod shard_state;
 mod sort;
 mod sorted_set;
 mod stream;
@@ -94,6 +95,9 @@ impl Model {
         let longest = names.iter().map(|name| name.len()).max().unwrap_or(0);
         let (is_version_7, before) =
             (self.settings.version == ClusterVersion::V7, (longest > MAX_KEY_LEN).then(|| self.clone()));
+        if let Some(reply) = shard_state::refusal(self.settings.shard_state, command, context) {
+            return reply;
+        }
         let mut execution = Execution { model: self, database: command.database, context };
         let result = match &command.action {
             _ if is_version_7 && longest > MAX_V7_KEY_LEN => {
@@ -102,9 +106,11 @@ impl Model {
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
-            Action::Finalize(_) | Action::SetNotifications(_) => {
-                self.settings = self.settings.after(&command.action);
-                Ok(Reply::Written(context.revision))
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => {
+                self.settings.after(&command.action).map(|settings| {
+                    self.settings = settings;
+                    Reply::Written(context.revision)
+                })
             }
             Action::Apply(_) => panic!("the model has no records of trees; give it the commands of the call"),
             Action::Database(command) => execution.database(command),
@@ -240,6 +246,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         | Action::Publish(_)
         | Action::Finalize(_)
         | Action::Apply(_)
+        | Action::ChangeShard(_)
         | Action::SetNotifications(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),

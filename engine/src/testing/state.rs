@@ -1,8 +1,8 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{
-    ClusterVersion, Command, Context, DatabaseCommand, Effect, Effects, Order, Outcome, Range, Reply, Settings, Stored,
-    Versioned, View, Walk, evaluate, evaluate_with_work,
+    ClusterVersion, Command, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome, Range,
+    Reply, Settings, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -117,7 +117,7 @@ impl MapState {
         for effect in effects {
             self.apply(effect, context);
         }
-        self.settings = self.settings.after(&command.action);
+        self.settings = self.settings.after(&command.action).unwrap_or(self.settings);
     }
 
     fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {
@@ -126,8 +126,8 @@ impl MapState {
 }
 
 impl View for MapState {
-    fn settings(&self) -> Settings {
-        self.settings
+    fn settings(&self) -> EvaluationSettings {
+        self.settings.for_evaluation()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -28,11 +28,14 @@ impl Bitmap {
         Bitmap { words: vec![0; (bits.max(1) as usize).div_ceil(64)].into() }
     }
 
-    /// Creates the bitmap of a batch. A global command sets every bit.
+    /// Creates the bitmap of a batch. A global command sets every bit. A batch without keys sets the first, because it
+    /// must not pass a global command either.
     pub fn of(footprints: &Footprints, bits: u32) -> Bitmap {
         let mut bitmap = Bitmap::empty(bits);
         if !footprints.everything().is_empty() {
             bitmap.words.fill(u64::MAX);
+        } else if footprints.touches().is_empty() {
+            bitmap.words[0] = 1;
         }
         for touch in footprints.touches() {
             let bit = touch.digest % bits.max(1);

@@ -11,6 +11,7 @@ use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::Executor;
 use skink_engine::backup::archive::{ArchivedBatch, Mark};
 use skink_engine::command::Flush;
+use skink_engine::command::{CommandError, Reply};
 use skink_engine::engine::{Engine, Interrupt};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
@@ -157,10 +158,10 @@ impl<'a> Replay<'a> {
                 self.report.next = Some(landmark);
                 return Ok(ControlFlow::Break(()));
             }
-            self.executor.execute(command, landmark.revision, time_ms)?;
+            let reply = self.executor.execute(command, landmark.revision, time_ms)?;
             self.report.commands += 1;
             self.report.last = Some(landmark);
-            if landmark.flush.is_some() {
+            if landmark.flush.is_some() && reply != Reply::Failed(CommandError::Inactive) {
                 self.report.last_flush = Some(landmark);
             }
         }

@@ -1,4 +1,4 @@
-//! Administration: settings, checkpoints, backups, compaction, membership, upgrades and `WAIT`.
+//! Administration: settings, checkpoints, backups, compaction, membership, upgrades, splits and `WAIT`.
 //!
 //! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE` run on a blocking thread from start to end, so they finish
 //! and are logged even if the client disconnects.
@@ -61,6 +61,7 @@ pub(super) fn execute(
         R::Compact => pipeline.start_with_effect(compact(replica, address), Effect::Partial),
         R::ChangeMembers(change) => pipeline.start_with_effect(change_members(replica, change), Effect::Uncertain),
         R::FinalizeUpgrade => pipeline.start_with_effect(finalize_upgrade(replica), Effect::Uncertain),
+        R::ChangeShard(step, split) => settings::change_shard(context, step, split, pipeline),
         R::Wait { replicas, timeout_ms } => wait(replica, pipeline, replicas, timeout_ms),
         R::WaitDurable => {
             pipeline.frame(&Frame::Array([1, queries::peers_in_quorum(replica)].map(Frame::Integer).into()))

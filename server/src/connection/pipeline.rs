@@ -540,7 +540,9 @@ impl Pipeline {
         self.work += command.work(&|key| engine.store().size_of(key));
         let result = read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| {
             // GET copies a plain string from the segment straight into the output.
-            if let (Action::String(StringCommand::Read { key }), Shape::Plain) = (&command.action, shape) {
+            if let (Action::String(StringCommand::Read { key }), Shape::Plain) = (&command.action, shape)
+                && engine.store().check_active().is_ok()
+            {
                 let copy = |stored: Option<Stored<'_>>| match stored {
                     Some(stored) if time.doubts(&stored) => ControlFlow::Break(None),
                     Some(stored) if stored.value_type != ValueType::String => ControlFlow::Continue(()),

@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Redelivery,
     /// A call exceeded a limit, or was killed.
     Abort,
+    /// The replica's shard state has changed.
+    Shard,
 }
 
 impl Kind {
@@ -58,6 +60,7 @@ impl Kind {
             Kind::Delete => "delete",
             Kind::Redelivery => "redelivery",
             Kind::Abort => "abort",
+            Kind::Shard => "shard",
         }
     }
 }

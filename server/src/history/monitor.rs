@@ -1,6 +1,7 @@
 //! Turns changes in the replica's published state into events, so that the replica knows nothing of the history.
 
 use super::{Event, History, Kind};
+use skink_engine::command::ShardState;
 use skink_engine::position::Instance;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
@@ -57,6 +58,12 @@ impl Monitor {
         if Instant::now() >= self.checkpoint_due && changes(&mut self.checkpoint, replica.last_checkpoint()) {
             self.checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
             record(Kind::Checkpoint, format!("durable at instance {}", self.checkpoint));
+        }
+        for state in replica.engine().store().take_shard_states() {
+            let effect = if state == ShardState::Active { "accepts" } else { "refuses" };
+            let detail = format!("the shard state is {state}, so this replica {effect} data requests");
+            tracing::info!("{detail}");
+            record(Kind::Shard, detail);
         }
         for fault in replica.engine().archive().take_gaps() {
             record(Kind::Backup, format!("the restorable history has a gap: {}", fault.without_advice()));

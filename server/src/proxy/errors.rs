@@ -1,5 +1,6 @@
 //! The error replies for requests that the replica refuses or fails.
 
+use skink_engine::command::CommandError;
 use skink_engine::error::Fault;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
@@ -11,6 +12,16 @@ pub(crate) fn check_clock(replica: &Replica, sets_expiry: bool) -> Result<(), St
         return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
     }
     Ok(())
+}
+
+/// Checks that the cluster serves data requests, as far as this replica knows. The error is the reply.
+pub(crate) fn check_active(replica: &Replica) -> Result<(), String> {
+    replica.engine().store().check_active().map_err(|error| command_error_text(&error))
+}
+
+/// The error reply for a command that has failed.
+pub(crate) fn command_error_text(error: &CommandError) -> String {
+    format!("{} {error}", error.code())
 }
 
 /// Reports a failed read to the replica or the log, and returns the error reply. The file and offset in it help the

@@ -4,7 +4,7 @@ use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
 use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, ScriptRequest, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, SplitId, SplitStep};
 use skink_engine::key::{SegmentId, Space};
 use skink_replication::paxos::MembershipChange;
 use std::fmt;
@@ -182,6 +182,8 @@ pub enum AdminRequest {
     ChangeMembers(MembershipChange),
     /// `UPGRADE FINALIZE`: answer with OK when this replica has the newest cluster version.
     FinalizeUpgrade,
+    /// `SHARD`: take this step of this split, and answer with OK when this replica has executed it.
+    ChangeShard(SplitStep, SplitId),
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.
     BackgroundSave,
     /// `WAIT`: wait for earlier writes to be replicated; answer with the number of other replicas known to have them.

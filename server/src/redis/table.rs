@@ -75,6 +75,8 @@ pub enum Release {
     V0_3,
     /// 0.4.0.
     V0_4,
+    /// 0.5.0.
+    V0_5,
 }
 
 impl Release {
@@ -84,6 +86,7 @@ impl Release {
             Release::V0_2 => "0.2.0",
             Release::V0_3 => "0.3.0",
             Release::V0_4 => "0.4.0",
+            Release::V0_5 => "0.5.0",
         }
     }
 }

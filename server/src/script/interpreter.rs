@@ -6,6 +6,7 @@ use super::lua::{self, Abort, Script, Sha, Vm};
 use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
+use crate::proxy::errors::check_active;
 use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
@@ -165,6 +166,8 @@ impl CallRun<'_> {
 
     /// `check` is an empty transaction that aborts if a watched key has changed.
     fn body(&mut self, check: &Command, body: &Body) -> Result<(), Abort> {
+        // If the shard state changes before the round's batch, its guard fails.
+        check_active(&self.execution.environment.server()?.replica).map_err(Abort::Unavailable)?;
         self.has_watched_key_changed = !check.preconditions().is_empty()
             && !matches!(self.execution.on_draft(|draft| draft.evaluate(check))?, Reply::Transaction(_));
         match body {

@@ -278,8 +278,10 @@ impl Reference {
         for (at, LocalCommand { command, is_ordered, .. }) in local.iter().enumerate() {
             let revision = instance.revision(index);
             let context = Context { revision, now_ms: self.time_ms, max_value_len: MAX_VALUE_LEN as usize };
-            if let Action::Finalize(_) | Action::SetNotifications(_) = command.action {
-                self.settings.push((instance, self.model.settings().after(&command.action)));
+            if command.action.is_on_settings()
+                && let Ok(settings) = self.model.settings().after(&command.action)
+            {
+                self.settings.push((instance, settings));
             }
             self.version_at(instance).allow(command.since()).map_err(|error| format!("U1: {error}"))?;
             let mut written = Vec::new();

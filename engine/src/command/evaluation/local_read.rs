@@ -6,7 +6,7 @@
 
 use super::budget::Budget;
 use super::evaluate_claiming;
-use crate::command::{Command, Context, OpenTrees, Order, Range, Reply, Settings, Stored, View, Walk};
+use crate::command::{Command, Context, EvaluationSettings, OpenTrees, Order, Range, Reply, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -88,7 +88,7 @@ impl ObservedView<'_> {
 }
 
 impl View for ObservedView<'_> {
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> EvaluationSettings {
         self.view.settings()
     }
 

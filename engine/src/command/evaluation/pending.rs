@@ -14,8 +14,8 @@ pub struct PendingWrite {
 }
 
 impl PendingWrite {
-    /// Evaluates a command. The result has no keys if the command is not blind, or fails, for example on an oversized
-    /// value.
+    /// Evaluates a command as an active cluster does. The result has no keys if the command is not blind, or fails,
+    /// for example on an oversized value.
     pub fn of(command: &Command, context: Context) -> PendingWrite {
         let outcome = command.is_blind().then(|| evaluate(command, &Overlay::empty(context.revision), context));
         let effects = outcome.map(|outcome| outcome.expect("an empty view has no faults").effects);

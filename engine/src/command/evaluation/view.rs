@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use crate::command::{CommandError, Entry, HIGHEST_MAX_VALUE_LEN, Head, Order, Range, Settings, Versioned};
+use crate::command::{CommandError, Entry, EvaluationSettings, HIGHEST_MAX_VALUE_LEN, Head, Order, Range, Versioned};
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
@@ -97,7 +97,7 @@ pub enum Walk {
 /// Read access to the state. A view includes expired keys; evaluation hides them. Its errors are storage faults.
 pub trait View {
     /// Returns the state's settings.
-    fn settings(&self) -> Settings;
+    fn settings(&self) -> EvaluationSettings;
 
     /// Records that a command has looked for a key that has expired. This does not affect the state.
     fn note_expired(&self, _key: Key<'_>) {}

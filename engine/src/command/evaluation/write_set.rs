@@ -5,7 +5,7 @@
 
 use crate::command::ClusterVersion;
 use crate::command::sizes::CHANGE_OVERHEAD;
-use crate::command::{Effect, Effects, Order, Range, Settings, Stored, View, Walk};
+use crate::command::{Effect, Effects, EvaluationSettings, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
 use crate::position::Revision;
@@ -144,7 +144,7 @@ impl WriteSet {
 pub(super) struct Overlay<'a> {
     /// `None` is the empty state, which a flush leaves.
     base: Option<&'a dyn View>,
-    settings: Settings,
+    settings: EvaluationSettings,
     revision: Revision,
     writes: WriteSet,
 }
@@ -156,7 +156,8 @@ impl<'a> Overlay<'a> {
 
     /// Returns an overlay on nothing, for commands on strings. One that succeeds on it does the same with any settings.
     pub(super) fn empty(revision: Revision) -> Self {
-        Overlay { base: None, settings: Settings::at(ClusterVersion::OLDEST), revision, writes: WriteSet::default() }
+        let settings = Settings::at(ClusterVersion::OLDEST).for_evaluation();
+        Overlay { base: None, settings, revision, writes: WriteSet::default() }
     }
 
     pub(super) fn into_writes(self) -> WriteSet {
@@ -228,7 +229,7 @@ impl<'a> Overlay<'a> {
 }
 
 impl View for Overlay<'_> {
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> EvaluationSettings {
         self.settings
     }
 

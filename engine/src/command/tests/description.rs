@@ -5,9 +5,9 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::keyspace::Property;
 use crate::command::family::list::ListOperation;
 use crate::command::{
-    Access, Action, ClusterVersion, Command, Effect, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand,
-    MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Settings, Size, Stored, StringCommand,
-    View, Walk, evaluate, max_record_value_len,
+    Access, Action, ClusterVersion, Command, Effect, EvaluationSettings, Footprint, HyperLogLogCommand,
+    KeyspaceCommand, ListCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size,
+    Stored, StringCommand, View, Walk, evaluate, max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -37,7 +37,7 @@ proptest! {
 struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>, &'a Command);
 
 impl View for Confined<'_> {
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> EvaluationSettings {
         self.0.settings()
     }
 

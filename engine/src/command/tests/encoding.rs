@@ -16,8 +16,8 @@ use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
     Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
     Flush, Guard, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition,
-    Publish, Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, Since, StringCommand, Transaction, TreeId,
-    Unmet,
+    Publish, Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, Since, SplitId, SplitStep,
+    StringCommand, Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -71,6 +71,10 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(row().map(|operation| RowCommand { key: key(), operation }.into()));
     all.push(Action::Finalize(ClusterVersion::V8).into());
     all.push(apply_with_chunks());
+    for step in [SplitStep::Retire, SplitStep::Cancel, SplitStep::Replace, SplitStep::Activate] {
+        let last_ended = (step == SplitStep::Retire).then_some(SplitId(7));
+        all.push(Action::ChangeShard(ShardChange { step, split: SplitId(300), last_ended }).into());
+    }
     all
 }
 

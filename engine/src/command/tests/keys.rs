@@ -3,8 +3,8 @@
 use super::{Session, over, put};
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::{
-    ClusterVersion, Command, DatabaseCommand, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode,
-    Range, Reply, Settings, Stored, Transaction, View, Walk, evaluate,
+    ClusterVersion, Command, DatabaseCommand, EvaluationSettings, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN,
+    Order, Put, PutMode, Range, Reply, Settings, Stored, Transaction, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
@@ -80,8 +80,8 @@ fn random_key_reaches_every_key() {
 struct Expired(Cell<usize>);
 
 impl View for Expired {
-    fn settings(&self) -> Settings {
-        Settings::at(ClusterVersion::NEWEST)
+    fn settings(&self) -> EvaluationSettings {
+        Settings::at(ClusterVersion::NEWEST).for_evaluation()
     }
 
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -8,9 +8,9 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
-    ClusterVersion, Command, CommandError, Context, DatabaseCommand, Effect, Entry, Expiry, Limit, ListCommand,
-    MAX_EFFECTS, MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, ReadTime, Reply,
-    Settings, Stored, Transaction, View, Walk, evaluate, read_large,
+    ClusterVersion, Command, CommandError, Context, DatabaseCommand, Effect, Entry, EvaluationSettings, Expiry, Limit,
+    ListCommand, MAX_EFFECTS, MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery,
+    ReadTime, Reply, Settings, Stored, Transaction, View, Walk, evaluate, read_large,
 };
 use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
@@ -59,8 +59,8 @@ fn too_many_matches_delete_nothing() {
 struct Keys(usize);
 
 impl View for Keys {
-    fn settings(&self) -> Settings {
-        Settings::at(ClusterVersion::NEWEST)
+    fn settings(&self) -> EvaluationSettings {
+        Settings::at(ClusterVersion::NEWEST).for_evaluation()
     }
 
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -6,8 +6,8 @@ use crate::command::family::hash::{HashOperation, Parts};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::sorted_set::{Edge, Rule, Selection, SortedSetOperation};
 use crate::command::{
-    Action, ClusterVersion, Command, Context, DEFAULT_MAX_VALUE_LEN, Double, Effect, HashCommand, KeyspaceCommand,
-    ListCommand, Order, Range, Reply, Settings, SortedSetCommand, Stored, View, Walk, evaluate,
+    Action, ClusterVersion, Command, Context, DEFAULT_MAX_VALUE_LEN, Double, Effect, EvaluationSettings, HashCommand,
+    KeyspaceCommand, ListCommand, Order, Range, Reply, SortedSetCommand, Stored, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -28,7 +28,7 @@ const MAX_VALUE_LEN: usize = 1 << 20;
 struct Recorded<'a>(&'a MapState, RefCell<BTreeSet<KeyBuf>>);
 
 impl View for Recorded<'_> {
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> EvaluationSettings {
         self.0.settings()
     }
 

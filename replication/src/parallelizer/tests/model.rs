@@ -79,16 +79,13 @@ struct Member {
 /// The state that commands work on.
 type Map = BTreeMap<u32, u64>;
 
-fn conflicts(left: &Shape, right: &Shape, exactness: Exactness) -> bool {
+fn conflicts(left: &Shape, right: &Shape) -> bool {
     match (left, right) {
         (Shape::Keys(left), Shape::Keys(right)) => left.iter().any(|(digest, writes)| {
             right.iter().any(|(other, other_writes)| digest == other && (*writes || *other_writes))
         }),
-        // A command without keys conflicts with nothing, but a global command is allowed to delay it.
-        (Shape::Keys(keys), Shape::Everything) | (Shape::Everything, Shape::Keys(keys)) => {
-            exactness != Exactness::Safe || !keys.is_empty()
-        }
-        (Shape::Everything, Shape::Everything) => true,
+        // Even a command without keys depends on the settings.
+        (Shape::Everything, _) | (_, Shape::Everything) => true,
     }
 }
 
@@ -211,7 +208,7 @@ impl Model {
     /// Returns whether `later` must still wait for `earlier`.
     fn waits_for(&self, later: usize, earlier: usize) -> bool {
         let (later, earlier) = (&self.members[later], &self.members[earlier]);
-        earlier.state != State::Complete && conflicts(&later.shape, &earlier.shape, self.exactness)
+        earlier.state != State::Complete && conflicts(&later.shape, &earlier.shape)
     }
 
     /// Requests work for a worker. Returns whether it got any.
@@ -280,7 +277,7 @@ impl Model {
                     let is_there = whole(earlier).iter().any(|member| member.state != State::Complete);
                     let meets = |left: &Member| {
                         is_over_everything(left)
-                            || whole(batch).iter().any(|right| conflicts(&left.shape, &right.shape, self.exactness))
+                            || whole(batch).iter().any(|right| conflicts(&left.shape, &right.shape))
                     };
                     is_there && (whole(earlier).iter().any(meets) || whole(batch).iter().any(is_over_everything))
                 })

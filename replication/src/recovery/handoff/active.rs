@@ -198,6 +198,12 @@ impl ActiveHandoff {
         self.segments.iter().map(|next| (100 * END.min(*next) / END) as u8)
     }
 
+    /// Returns whether the store has the settings of the cut, without which no later command may execute. After a
+    /// restart, it has those of the local checkpoint until there is a donor.
+    pub(crate) fn has_settings(&self) -> bool {
+        self.report.is_some() || self.base == self.snapshot_index
+    }
+
     pub(crate) fn report(&self) -> Option<HandoffReport> {
         self.report
     }

@@ -10,6 +10,7 @@ use crate::core::reads::Ready;
 use crate::parallelizer::driver::OnEngine;
 use crate::parallelizer::work::Work;
 use crate::paxos::Request;
+use crate::recovery::handoff::active::ActiveHandoff;
 use crate::recovery::phase::Phase;
 use rustc_hash::FxHashSet;
 use skink_engine::command::PendingWrite;
@@ -58,7 +59,10 @@ impl<'a> OutOfOrder<'a> {
 
     /// Returns whether out-of-order execution is both worthwhile and currently safe.
     pub(super) fn is_allowed(&self) -> bool {
-        self.core.is_behind() && self.core.execution.may_leave_order() && !self.phase.is_seeking_donor()
+        self.core.is_behind()
+            && self.core.execution.may_leave_order()
+            && !self.phase.is_seeking_donor()
+            && self.phase.handoff().is_none_or(ActiveHandoff::has_settings)
     }
 
     /// Returns whether the hand-off, if there is one, has delivered these keys. Requests all that are missing.

@@ -38,6 +38,7 @@ pub(crate) fn command(
             MembershipChange::Add { replica, address } => format!(" {replica} {address}"),
             MembershipChange::Remove { replica } => format!(" {replica}"),
         },
+        ConnectionRequest::Admin(AdminRequest::ChangeShard(_, split)) => format!(" {split}"),
         ConnectionRequest::Admin(AdminRequest::ConfigSet(pairs)) => reconfigure::valid_pairs(server, pairs),
         _ => String::new(),
     };

@@ -72,6 +72,9 @@ impl Snapshot {
 
     /// Answers `STATEMENT NEXT`.
     pub(crate) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
+        if let Err(error) = self.cut.store().check_active() {
+            return Ok((Reply::Failed(error), Shape::Plain));
+        }
         Ok(match self.page(self.database.unwrap_or_default(), self.position.clone())? {
             Ok(entries) => (Reply::Entries { entries, is_truncated: false }, Shape::Rows),
             Err(error) => (error, Shape::Plain),
@@ -201,6 +204,12 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
             Ok(Err(refusal)) => return OperationResult::Refused(refusal),
             Err(_) => return OperationResult::Close,
         };
+        // A cursor is a data request, and an export is administration.
+        if database.is_some()
+            && let Err(error) = cut.store().check_active()
+        {
+            return OperationResult::LocalRead(Ok(Reply::Failed(error)), Shape::Plain);
+        }
         let now_ms = if is_log_blocked { replica.read_time().now_ms.max(cut.time_ms()) } else { cut.time_ms() };
         let reply = match database {
             Some(_) => Reply::Status("OK"),

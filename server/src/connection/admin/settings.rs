@@ -1,4 +1,5 @@
-//! `CONFIG GET` and `CONFIG SET`. They need a quorum only for `notify-keyspace-events`, which is replicated.
+//! `CONFIG GET`, `CONFIG SET` and `SHARD`. They need a quorum only for the replicated settings:
+//! `notify-keyspace-events` and the shard state.
 
 use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
@@ -6,16 +7,21 @@ use crate::connection::pipeline::operation::{Effect, OperationResult, read_barri
 use crate::context::ServerContext;
 use crate::context::reconfigure::{self, NOTIFICATIONS};
 use crate::observability::info;
-use crate::proxy::errors::{refusal_text, write_error_text};
+use crate::proxy::errors::{command_error_text, refusal_text, write_error_text};
 use crate::proxy::{Completion, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, Notifications, Pattern};
+use skink_engine::command::{
+    Action, Command, Notifications, Pattern, Reply, Settings, ShardChange, SplitId, SplitStep,
+};
 use skink_replication::batch::Refusal;
 use skink_replication::node::ReadSet;
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
 use std::sync::Arc;
+
+const NO_CLUSTER_PROTOCOL: &str = "ERR this server does not use the Redis Cluster protocol, so its clients could not \
+    follow a split; start every replica with --redis-cluster, and switch the clients to cluster mode first";
 
 /// Handles `CONFIG GET` outside a transaction.
 pub(crate) fn get(server: &Arc<ServerContext>, patterns: Vec<Bytes>, pipeline: &mut Pipeline) {
@@ -29,7 +35,7 @@ pub(crate) fn get(server: &Arc<ServerContext>, patterns: Vec<Bytes>, pipeline: &
     }
     let server = Arc::clone(server);
     pipeline.start(Box::pin(async move {
-        match read_flags(&server.replica).await {
+        match read_settings(&server.replica).await {
             Ok(_) => OperationResult::Frame(info::config(&server, &patterns)),
             Err(refusal) => OperationResult::Refused(refusal),
         }
@@ -57,28 +63,58 @@ pub(super) fn set(context: &Rc<ThreadContext>, pairs: &[(Bytes, Bytes)], client:
     pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
 }
 
-/// Reads the flags linearizably. Their changes conflict with everything, so even a read of no keys waits for them.
-async fn read_flags(replica: &Arc<Replica>) -> Result<Notifications, Refusal> {
+/// Handles `SHARD`.
+pub(super) fn change_shard(context: &Rc<ThreadContext>, step: SplitStep, split: SplitId, pipeline: &mut Pipeline) {
+    if step == SplitStep::Retire && context.server.shards.is_none() {
+        return pipeline.error(NO_CLUSTER_PROTOCOL);
+    }
+    let context = Rc::clone(context);
+    let operation = async move {
+        let result = write_shard_change(&context, step, split).await;
+        OperationResult::Frame(result.map_or_else(Frame::error, |()| Frame::OK))
+    };
+    pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
+}
+
+/// Reads the replicated settings linearizably. Their changes conflict with everything, so even a read of no keys waits
+/// for them.
+async fn read_settings(replica: &Arc<Replica>) -> Result<Settings, Refusal> {
     let source = Arc::clone(replica);
     let no_keys = ReadSet::Keys(Default::default());
-    let flags =
-        read_barrier(Arc::clone(replica), no_keys, false, move |_| source.engine().store().settings().notifications);
-    flags.await.unwrap_or(Err(Refusal::ShuttingDown))
+    let settings = read_barrier(Arc::clone(replica), no_keys, false, move |_| source.engine().store().settings());
+    settings.await.unwrap_or(Err(Refusal::ShuttingDown))
 }
 
 /// Replicates the flags. The error is the reply.
 async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<(), String> {
     let replica = &context.server.replica;
     // Every instance of an application sets them at startup, and a write stalls the clients of a recovering replica.
-    if read_flags(replica).await.map_err(|refusal| refusal_text(&refusal))? == flags {
+    if read_settings(replica).await.map_err(|refusal| refusal_text(&refusal))?.notifications == flags {
         return Ok(());
     }
-    let command = Command::from(Action::SetNotifications(flags));
-    replica.engine().check_version(&command).map_err(|error| format!("ERR {error}"))?;
     replica.admit(false).map_err(|refusal| refusal_text(&refusal))?;
+    write(context, Action::SetNotifications(flags)).await
+}
+
+/// Replicates a step of a split. The error is the reply.
+async fn write_shard_change(context: &ThreadContext, step: SplitStep, split: SplitId) -> Result<(), String> {
+    let replica = &context.server.replica;
+    let last_ended = read_settings(replica).await.map_err(|refusal| refusal_text(&refusal))?.ended_splits.last();
+    // A split is a way out of a full disk, so it may use the reserve, as deletions do.
+    replica.admit(true).map_err(|refusal| refusal_text(&refusal))?;
+    write(context, Action::ChangeShard(ShardChange { step, split, last_ended })).await
+}
+
+async fn write(context: &ThreadContext, action: Action) -> Result<(), String> {
+    let command = Command::from(action);
+    context.server.replica.engine().check_version(&command).map_err(|error| format!("ERR {error}"))?;
     let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
     context.proxy.submit(command, true, size, size, &mailbox);
     std::future::poll_fn(|cx| mailbox.poll(cx)).await;
     let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
-    result.map(drop).map_err(|error| write_error_text(&error))
+    match result {
+        Ok(Reply::Failed(error)) => Err(command_error_text(&error)),
+        Ok(_) => Ok(()),
+        Err(error) => Err(write_error_text(&error)),
+    }
 }

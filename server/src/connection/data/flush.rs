@@ -15,11 +15,11 @@ use crate::connection::admin::audit;
 use crate::connection::drain::Stage;
 use crate::connection::pipeline::operation::{self, Operation, OperationResult};
 use crate::history::Actor;
-use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
+use crate::proxy::errors::{check_active, command_error_text, refusal_text, report_fault, write_error_text};
 use crate::proxy::{Completion, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, Command, Demand, KeyspaceCommand, MAX_EFFECTS, Reply, View};
+use skink_engine::command::{ClusterVersion, Command, CommandError, Demand, KeyspaceCommand, MAX_EFFECTS, Reply, View};
 use skink_engine::engine::{PinnedCut, Store};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{Space, record_len};
@@ -73,6 +73,7 @@ struct Flush {
 impl Flush {
     async fn run(&mut self, actor: Actor) -> Result<(), String> {
         let cut = self.pin().await?;
+        check_active(&self.context.server.replica)?;
         let revision = cut.instance().next().revision(0);
         audit::flush_in_steps(&self.context.server.history, actor, self.database, revision);
         self.cut = Some(cut);
@@ -142,9 +143,9 @@ impl Flush {
         proxy.time_last(self.stopwatch.clone());
         std::future::poll_fn(|cx| mailbox.poll(cx)).await;
         let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
-        self.has_deleted |= !matches!(result, Err(WriteError::Refused(_)));
+        self.has_deleted |= !matches!(result, Err(WriteError::Refused(_)) | Ok(Reply::Failed(CommandError::Inactive)));
         match result {
-            Ok(Reply::Failed(error)) => Err(format!("{} {error}", error.code())),
+            Ok(Reply::Failed(error)) => Err(command_error_text(&error)),
             Ok(_) => Ok(()),
             Err(error) => Err(write_error_text(&error)),
         }

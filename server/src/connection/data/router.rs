@@ -153,7 +153,7 @@ impl Router<'_> {
         }
         let (broker, publishes) = (&self.context.server.broker, command.messages().next().is_some());
         if broker.is_busy()
-            && (publishes || self.context.server.replica.engine().store().settings().notifications.are_on())
+            && (publishes || self.context.server.replica.engine().store().evaluation_settings().notifications.are_on())
         {
             return self.pipeline.hold_back(command, shape, operation::await_routing);
         }

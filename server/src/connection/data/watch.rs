@@ -9,7 +9,7 @@ use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::connection::pipeline::operation::{Operation, OperationResult, read_barrier};
-use crate::proxy::errors::{refusal_text, report_fault};
+use crate::proxy::errors::{check_active, refusal_text, report_fault};
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::Shape;
 use bytes::Bytes;
@@ -102,7 +102,7 @@ impl Watches {
             .flatten();
         // Discard partial results of running workers: a later read might see an older state.
         match found.filter(|_| before.is_none_or(|(turns, before)| turns.is_whole(before, None))) {
-            Some(found) => self.finish(pipeline, found.map_err(|fault| report_fault(replica, &fault))),
+            Some(found) => self.finish(pipeline, check_found(replica, found)),
             None => pipeline.start(read_revisions(context, database, keys)),
         }
     }
@@ -167,6 +167,12 @@ impl Watches {
     }
 }
 
+/// Returns the revisions that were just read, or the error reply.
+fn check_found(replica: &Replica, found: Result<Vec<Precondition>, Fault>) -> Result<Vec<Precondition>, String> {
+    let found = found.map_err(|fault| report_fault(replica, &fault))?;
+    check_active(replica).map(|()| found)
+}
+
 fn hash(database: Option<Space>, keys: &[Bytes]) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one((database, keys))
 }
@@ -186,7 +192,7 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
             };
             let refusal = match read_barrier(Arc::clone(replica), read_set, false, read).await {
                 Ok(Ok(Some(found))) => {
-                    return OperationResult::Watch(found.map_err(|fault| report_fault(replica, &fault)));
+                    return OperationResult::Watch(check_found(replica, found));
                 }
                 Ok(Ok(None)) => {
                     let read = Command::new(database, KeyspaceCommand::Exists { keys: keys.clone() });

@@ -251,7 +251,12 @@ pub(crate) fn read_pinned(
                 let _lap = stopwatch.start();
                 (cut.read_large(&command, time).transpose(), permit)
             };
-            match run_blocking(read).await {
+            let outcome = run_blocking(read).await;
+            // The read may have taken seconds.
+            if let Err(error) = replica.engine().store().check_active() {
+                return OperationResult::LocalRead(Ok(Reply::Failed(error)), shape);
+            }
+            match outcome {
                 Ok((Some(result), _)) => return OperationResult::LocalRead(result, shape),
                 Ok((None, _)) => is_settled = true,
                 Err(error) => return OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
@@ -300,7 +305,8 @@ pub(crate) fn read_through_log(
 pub(crate) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_stale: bool) -> Operation {
     let counted_replica = Arc::clone(replica);
     let count = move |_: &ReadView| {
-        Reply::Integer(i64::try_from(counted_replica.engine().store().key_count_in(database)).unwrap_or(i64::MAX))
+        let store = counted_replica.engine().store();
+        store.check_active().map_or_else(Reply::Failed, |()| Reply::count(store.key_count_in(database)))
     };
     let counted = read_barrier(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {

@@ -118,6 +118,7 @@ const OWN: &[(Needs, &str)] = &[
     (NoKey, "CLIENT STALE-READS on, CLUSTER INFO"),
     (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP, BACKUP HELP, COMPACT"),
     (NoKey, "EXPORT END, REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP, UPGRADE FINALIZE, UPGRADE HELP"),
+    (NoKey, "SHARD RETIRE 1, SHARD CANCEL 1, SHARD REPLACE 1, SHARD ACTIVATE 1, SHARD HELP"),
     // These reveal entries and change a group. Redis asks for only one of the two permissions.
     (Both, "XREADGROUP GROUP g c STREAMS KEY >, XCLAIM KEY g c 0 1, XAUTOCLAIM KEY g c 0 1"),
     (Read, "READ KEY, READ rw:2 KEY"),

@@ -38,7 +38,8 @@ pub(super) fn execute(
     interrupt: &Interrupt,
 ) -> Result<(), Fault> {
     let store = engine.store();
-    if !ledger.has_had_losses() {
+    // The refusal of a data request depends on no record.
+    if !ledger.has_had_losses() || store.check_active().is_err() && command.is_data_request() {
         return store.execute(command, context).map(drop);
     }
     if command.is_read_only() {

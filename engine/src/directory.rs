@@ -43,8 +43,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKDIR";
-/// The version of `FORMAT`.
-const VERSION: u32 = 2;
+/// The version of a shard's `FORMAT`, which ends with its slots.
+const VERSION: u32 = 3;
+/// The version of any other `FORMAT`.
+const VERSION_WITHOUT_SLOTS: u32 = 2;
 /// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
 pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
@@ -284,16 +286,23 @@ impl Directory {
             )));
         }
         // Decode the version as a number, so that an unsupported one is not mistaken for corruption.
-        let ((stage, directory, shape, log_file_len, version, upgraded_at), _) =
-            page::decode_version::<(_, _, _, _, u16, _)>(MAGIC, VERSION, &bytes)
-                .map_err(|what| Fault::undecodable(&path, found, VERSION, what))?;
+        type Fields = (Stage, u64, Shape, u64, u16, Instance);
+        let decoded: Result<(Fields, _), Fault> = match found {
+            Some(format @ VERSION_WITHOUT_SLOTS) => page::decode_version(MAGIC, format, &bytes)
+                .map(|(fields, _)| (fields, None))
+                .map_err(|what| Fault::corrupt(&path, 0, what)),
+            _ => page::decode_version(MAGIC, VERSION, &bytes)
+                .map(|((fields, slots), _)| (fields, Some(slots)))
+                .map_err(|what| Fault::undecodable(&path, found, VERSION, what)),
+        };
+        let ((stage, directory, shape, log_file_len, version, upgraded_at), slots) = decoded?;
         let version = ClusterVersion::try_from(version).map_err(|release| match release {
             UnsupportedVersion::Older(_) => self.outdated(),
             UnsupportedVersion::Newer(_) => {
                 Fault::Incompatible(format!("{} was written by {release}: use that release", path.display()))
             }
         })?;
-        Ok(Format { stage, directory, shape, log_file_len, version, upgraded_at })
+        Ok(Format { stage, directory, shape: Shape { slots, ..shape }, log_file_len, version, upgraded_at })
     }
 
     /// Returns the error for a directory whose newest checkpoint is at cluster version 6.
@@ -340,11 +349,11 @@ impl Directory {
     /// # Errors
     /// Fails on an IO error.
     pub fn write_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
-        files::write_atomically(
-            environment.disk.as_ref(),
-            &self.format(),
-            &page::encode_version(MAGIC, VERSION, format),
-        )
+        let bytes = match format.shape.slots {
+            Some(slots) => page::encode_version(MAGIC, VERSION, &(format, slots)),
+            None => page::encode_version(MAGIC, VERSION_WITHOUT_SLOTS, format),
+        };
+        files::write_atomically(environment.disk.as_ref(), &self.format(), &bytes)
     }
 
     /// Syncs the directory entries that startup relies on: the final `FORMAT` file and the checkpoint folders. The

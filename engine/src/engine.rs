@@ -62,6 +62,7 @@ pub use draft::{Draft, DraftError};
 pub use open::Opened;
 pub use restore::{
     Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage, SalvageReport,
+    ShardEntry, SplitReport,
 };
 
 use crate::backup::archive::Archive;
@@ -70,6 +71,7 @@ use crate::directory::catalog::Catalog;
 use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
 use crate::error::Fault;
+use crate::key::slot::SlotSet;
 use crate::wal::LogFiles;
 use std::sync::{Arc, OnceLock};
 
@@ -148,6 +150,12 @@ impl Engine {
     /// Returns the data directory's format, as it was at startup.
     pub fn format(&self) -> &Format {
         &self.data.format
+    }
+
+    /// Returns the slots of a shard, or `None` if the cluster is not one. They never change.
+    #[inline]
+    pub fn slots(&self) -> Option<&SlotSet> {
+        self.data.format.shape.slots.as_ref()
     }
 
     /// Returns the data directory.

@@ -37,6 +37,7 @@ mod responder;
 mod restored;
 mod script_threads;
 mod sessions;
+mod shard;
 mod stall;
 mod standalone;
 mod startup_connector;
@@ -46,7 +47,7 @@ mod watermark;
 pub use crate::core::context::output::{BatchReply, CheckpointReply};
 pub use expiry_guard::ClockAhead;
 pub use notices::Notice;
-pub use options::{ClusterOptions, ReplicaOptions};
+pub use options::{ClusterOptions, ReplicaOptions, ShardOptions};
 pub use request_clock::RequestClock;
 pub(crate) use restored::is_unused_restore;
 pub use script_threads::Interpreter;
@@ -309,10 +310,12 @@ impl Replica {
     pub fn start_reporting(
         environment: Environment,
         root: &Path,
-        options: ReplicaOptions,
+        mut options: ReplicaOptions,
         on_waiting: &mut dyn FnMut(),
     ) -> Result<Replica, Fault> {
         let is_member = options.cluster.is_some();
+        options.engine.slots =
+            shard::check(&environment, root, &options).map_err(|fault| advice::at_startup(fault, root, is_member))?;
         if is_member && !joining::is_of_a_cluster(&environment, root) {
             on_waiting();
         }
@@ -367,6 +370,7 @@ impl Replica {
         let tail = options.recovery.uses_handoff().then_some(cluster::TAIL_WRITES);
         let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
         engine.archive().set_retention(options.retention);
+        shard::warn_if_unmapped(&engine, &options);
         let engine = Arc::new(engine);
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());

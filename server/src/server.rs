@@ -17,7 +17,7 @@ use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::timeouts::DRAIN_TIMEOUT;
-use crate::config::{ServerConfig, ShardMapError};
+use crate::config::{ServerConfig, ShardMapError, Sharding};
 use crate::context::{ServerContext, reconfigure};
 use crate::discovery::sentinel::Sentinel;
 use crate::discovery::shards::Shards;
@@ -200,7 +200,7 @@ pub fn start_reporting(
     let tls = tls.transpose().map_err(Box::new)?;
     let peer_tls = config.peer_certificate.clone().map(|files| PeerTlsFiles::open(files, previous.peer_tls));
     let peer_tls = peer_tls.transpose().map_err(Box::new)?.map(Arc::new);
-    let shards = config.sharding.as_ref().map(Shards::open).transpose()?.map(Arc::new);
+    let shards = config.sharding.as_ref().map(Shards::open).transpose()?;
     let listen = |flag, address: SocketAddr| {
         if !address.ip().is_loopback() && !access.requires_login() {
             return Err(StartError::NotLoopback(address));
@@ -217,6 +217,8 @@ pub fn start_reporting(
     let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
+    let shard_name = config.sharding.as_ref().and_then(Sharding::name);
+    replica_options.shard = shards.as_ref().zip(shard_name).map(|(shards, name)| shards.options(name));
     let advertised = config.advertised(address, sentinel_address);
     if let (Some(tls), Some(sentinel)) = (&tls, &advertised.sentinel) {
         [&advertised.client, sentinel].into_iter().for_each(|address| tls.warn_unless_valid_for(address));
@@ -243,6 +245,7 @@ pub fn start_reporting(
     let mut replica = replica?;
     let request_clock = replica.request_clock();
     let replica = Arc::new(replica);
+    let shards = shards.map(|shards| Arc::new(shards.serving(replica.engine())));
     // A replica that has just joined a cluster has that cluster's number of segments.
     let connection_capacity = connection_capacity(&config, replica.engine().store().segment_count())?;
     let max_connections = config.max_connections.min(connection_capacity);

@@ -5,11 +5,13 @@ mod collections;
 use crate::backup::archive::{Span, Timeline};
 use crate::backup::lazy_restore::lazy_restore_of;
 use crate::checkpoint::held_instances;
+use crate::command::ShardState;
 use crate::directory::catalog::Catalog;
 use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, Format, Stage, names, place};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
+use crate::key::slot::SlotSet;
 use crate::position::Instance;
 use crate::segment::{Place, check_image_against_records, check_image_file, check_segment_file};
 use crate::wal::{self, LogFiles, LogOptions};
@@ -29,6 +31,10 @@ pub struct VerifyReport {
     pub backup_backed_files: usize,
     /// The number of keys in the newest checkpoint.
     pub keys: u64,
+    /// The slots, if it is a shard's.
+    pub slots: Option<SlotSet>,
+    /// Its part in a split.
+    pub shard_state: ShardState,
     /// The number of WAL frames after the oldest checkpoint.
     pub log_frames: usize,
     /// The number of batches in the archive.
@@ -45,6 +51,10 @@ impl VerifyReport {
     /// Returns whether no problem was found.
     pub fn is_clean(&self) -> bool {
         self.damage.is_empty()
+    }
+
+    fn describe(&mut self, newest: &Manifest) {
+        (self.keys, self.slots, self.shard_state) = (newest.keys(), newest.shape.slots, newest.shard_state());
     }
 }
 
@@ -92,7 +102,7 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
     let disk = environment.disk.as_ref();
     if disk.metadata(&Manifest::path(root)).is_ok() {
         if let Some(manifest) = verify_checkpoint(environment, root, None, &mut report, progress)? {
-            report.keys = manifest.keys();
+            report.describe(&manifest);
             verify_complete(disk, root, &manifest, &mut report)?;
         }
         verify_archive(environment, &Directory::at(root).archive(), &mut report)?;
@@ -129,7 +139,7 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
             && let Some(manifest) =
                 verify_checkpoint(environment, &checkpoints.join(name), lazy_restore.as_deref(), &mut report, progress)?
         {
-            report.keys = manifest.keys();
+            report.describe(&manifest);
             manifests.push(manifest);
         }
     }

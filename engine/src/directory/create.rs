@@ -13,6 +13,7 @@ use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::key::HASH_VERSION;
+use crate::key::slot::SlotSet;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use crate::wal::{LogFiles, LogWriter};
@@ -40,6 +41,8 @@ pub struct EngineOptions {
     /// The cluster version of the empty state: the one that the cluster was founded with. If `None`, that state is
     /// a placeholder, and the caller must execute nothing until a peer's state has replaced it.
     pub version: Option<ClusterVersion>,
+    /// The slots of a shard, which needs cluster version 8; `None` if the cluster is not one.
+    pub slots: Option<SlotSet>,
 }
 
 /// Identifies a cluster. All its replicas share these values, which are part of their common [`Shape`].
@@ -59,6 +62,7 @@ impl Default for EngineOptions {
             max_value_len: DEFAULT_MAX_VALUE_LEN as u32,
             identity: None,
             version: Some(ClusterVersion::NEWEST),
+            slots: None,
         }
     }
 }
@@ -92,6 +96,7 @@ pub(super) fn create(
         seed: identity.seed,
         hash_version: HASH_VERSION,
         max_value_len: options.max_value_len,
+        slots: options.slots,
     };
     let manifest = Manifest {
         shape,

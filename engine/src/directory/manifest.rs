@@ -6,11 +6,12 @@
 //! Archives and backups may hold checkpoints at cluster version 6 until they expire. Their manifests are therefore read
 //! and copied, but have no [settings](Manifest::settings), without which no command can execute.
 
-use crate::command::{ClusterVersion, Settings};
+use crate::command::{ClusterVersion, Settings, ShardState};
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::files::page;
 use crate::key::SegmentId;
+use crate::key::slot::SlotSet;
 use crate::position::{Instance, LogPosition};
 use crate::segment::{SegmentCut, SpaceCounts};
 use serde::de::DeserializeOwned;
@@ -28,8 +29,11 @@ pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 const MAX_LEN: u64 = 16 << 20;
 /// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
 const MAX_PARTS: usize = 200_000;
-/// The newest format version: a [`Manifest`], each segment's counts per space, and the replicated settings.
-pub(crate) const VERSION: u32 = 6;
+/// The newest format version, which is written only by a shard or during a split. Unlike [`VERSION_AT_8`], it has
+/// optional settings, followed by the shard state and the optional slots.
+pub(crate) const VERSION: u32 = 7;
+/// The format at cluster version 8: a [`Manifest`], each segment's counts per space, and the replicated settings.
+const VERSION_AT_8: u32 = 6;
 /// The format that is written at cluster version 7, with the same fields. Each cluster version needs its own number,
 /// because a release takes an unknown cluster version in a known format for corruption.
 const VERSION_AT_7: u32 = 5;
@@ -65,13 +69,17 @@ pub struct Shape {
     pub hash_version: u16,
     /// The maximum value length, in bytes. It affects command results, so all replicas must agree on it.
     pub max_value_len: u32,
+    /// The slots of a shard; `None` if the cluster is not one. Files store them after their other fields.
+    #[serde(skip)]
+    pub slots: Option<SlotSet>,
 }
 
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shape { cluster, segments, seed, hash_version, max_value_len } = self;
+        let Shape { cluster, segments, seed, hash_version, max_value_len, slots } = self;
         write!(f, "cluster {cluster:016x}, {segments} segments, hash version {hash_version}, seed {seed:016x}, ")?;
-        write!(f, "values up to {max_value_len} bytes")
+        write!(f, "values up to {max_value_len} bytes")?;
+        slots.map_or(Ok(()), |slots| write!(f, ", slots {slots}"))
     }
 }
 
@@ -127,12 +135,16 @@ impl Manifest {
 
     fn encode_with_tail(&self, tail: impl Serialize) -> Vec<u8> {
         let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
+        let (slots, state) = (self.shape.slots, self.shard_state());
+        if slots.is_some() || state != ShardState::Active {
+            return page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, state, slots, tail));
+        }
         let Some(settings) = self.settings else {
             return page::encode_version(MAGIC, VERSION_WITHOUT_SETTINGS, &(self, spaces, tail));
         };
         let format = match settings.version {
             ClusterVersion::V7 => VERSION_AT_7,
-            ClusterVersion::V8 => VERSION,
+            ClusterVersion::V8 => VERSION_AT_8,
         };
         page::encode_version(MAGIC, format, &(self, spaces, settings, tail))
     }
@@ -190,10 +202,15 @@ impl Manifest {
                 let ((manifest, spaces, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
                 ((manifest, spaces, None, tail), padding)
             }
-            format => {
-                let format = format.filter(|format| *format == VERSION_AT_7).unwrap_or(VERSION);
+            Some(format @ (VERSION_AT_7 | VERSION_AT_8)) => {
                 let ((manifest, spaces, settings, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
                 ((manifest, spaces, Some(settings), tail), padding)
+            }
+            _ => {
+                let ((mut manifest, spaces, settings, shard_state, slots, tail), padding) =
+                    page::decode_version::<(Manifest, _, Option<Settings>, _, _, _)>(MAGIC, VERSION, bytes)?;
+                manifest.shape.slots = slots;
+                ((manifest, spaces, settings.map(|settings| Settings { shard_state, ..settings }), tail), padding)
             }
         };
         if padding.iter().any(|&byte| byte != 0) {
@@ -211,7 +228,13 @@ impl Manifest {
 
     /// Returns the lowest cluster version that the `FORMAT` file of a directory with this checkpoint may have.
     pub(crate) fn min_version(&self) -> ClusterVersion {
-        self.settings.map_or(ClusterVersion::OLDEST, |settings| settings.version)
+        let version = self.settings.map_or(ClusterVersion::OLDEST, |settings| settings.version);
+        if self.shape.slots.is_some() { version.max(ClusterVersion::V8) } else { version }
+    }
+
+    /// Returns the cluster's part in a split.
+    pub fn shard_state(&self) -> ShardState {
+        self.settings.map_or(ShardState::Active, |settings| settings.shard_state)
     }
 
     /// Returns the segments that have a file, each with its cut.
@@ -238,13 +261,14 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Settings, Shape};
+    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Settings, Shape, ShardState};
+    use crate::command::SplitId;
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
 
     fn manifest(segments: u16, ordering: Vec<u8>) -> Manifest {
         Manifest {
-            shape: Shape { cluster: 1, segments: 2, seed: 3, hash_version: 1, max_value_len: 4 },
+            shape: Shape { cluster: 1, segments: 2, seed: 3, hash_version: 1, max_value_len: 4, slots: None },
             instance: Instance::ZERO,
             time_ms: 5,
             log_position: LogPosition::new(6),
@@ -261,6 +285,26 @@ mod tests {
     fn list_of_parts_is_optional_and_follows_the_fields() {
         for version in [None, Some(ClusterVersion::V7), Some(ClusterVersion::V8)] {
             check_list_of_parts(Manifest { settings: version.map(Settings::at), ..manifest(2, Vec::new()) });
+        }
+    }
+
+    #[test]
+    fn only_shards_and_splits_use_the_newest_format() {
+        let plain = Manifest { settings: Some(Settings::at(ClusterVersion::V8)), ..manifest(2, Vec::new()) };
+        let in_state = |shard_state| plain.settings.map(|settings| Settings { shard_state, ..settings });
+        let shard = Shape { slots: "0-9".parse().ok(), ..plain.shape };
+        assert_eq!(plain.encode()[8], 6);
+        for (shape, settings, end) in [
+            (plain.shape, in_state(ShardState::Retired(SplitId(5))), &b"\x01\x08\x00\x01\x05\x00"[..]),
+            (shard, in_state(ShardState::Pending(SplitId(5))), b"\x01\x08\x00\x03\x05\x01\x030-9"),
+            (shard, plain.settings, b"\x01\x08\x00\x00\x01\x030-9"),
+            (shard, None, b"\x00\x00\x01\x030-9"),
+        ] {
+            let manifest = Manifest { shape, settings, ..plain.clone() };
+            let file = manifest.encode();
+            assert!(file[8] == 7 && file[..file.len() - 4].ends_with(end), "{file:?}");
+            assert_eq!(manifest.min_version(), ClusterVersion::V8);
+            check_list_of_parts(manifest);
         }
     }
 

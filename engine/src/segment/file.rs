@@ -49,7 +49,7 @@ impl SegmentFile {
     }
 
     /// Prepares for reading most of the file.
-    pub(super) fn read_around(&self) -> ReadAround {
+    pub(crate) fn read_around(&self) -> ReadAround {
         self.reader.read_around()
     }
 

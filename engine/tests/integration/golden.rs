@@ -44,6 +44,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     max_value_len: 16 << 10,
     identity: None,
     version: Some(ClusterVersion::V7),
+    slots: None,
 };
 const LOG_OPTIONS: LogOptions = LogOptions { file_len: 8 * BLOCK as u64, spares: 0 };
 
@@ -300,7 +301,7 @@ fn older_manifest_version_is_refused() {
         *crc = crc32fast::hash(checked).to_le_bytes();
         disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
         let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap().to_string();
-        let expected = format!("older version of skink: it has format version {version}, this program reads version 6");
+        let expected = format!("older version of skink: it has format version {version}, this program reads version 7");
         assert!(refusal.contains(&expected), "{refusal}");
     }
 }

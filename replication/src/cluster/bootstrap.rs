@@ -14,11 +14,14 @@
 //! cannot vote until a barrier is decided (rule 14).
 //!
 //! Instead of empty directories, all members can restore the same backup. The cluster then starts with that state.
+//! The part of a split must begin in this way. All members must be started for the same slots, or for none.
 
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::ClusterVersion;
+use skink_engine::engine::ShardEntry;
+use skink_engine::key::slot::SlotSet;
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
@@ -39,6 +42,9 @@ pub struct Founding {
     /// if it must receive a state instead: the cluster began with a restored one, or at cluster version 6.
     #[serde(skip)]
     pub version: Option<ClusterVersion>,
+    /// The slots of a shard; `None` if the cluster is not one.
+    #[serde(skip)]
+    pub slots: Option<SlotSet>,
 }
 
 impl Founding {
@@ -111,13 +117,26 @@ pub struct Announcement {
     pub incarnations: Vec<(ReplicaId, u64)>,
     /// The peers that the replica has dialed successfully while it waits to join a cluster.
     pub reached: Vec<ReplicaId>,
+    /// The shard that the replica was started for, until it joins a cluster.
+    #[serde(skip)]
+    pub shard: Option<ShardEntry>,
 }
 
 impl Announcement {
+    /// Returns the slots of the replica's cluster, or those that it was started for. `None` if it is not a shard.
+    pub fn slots(&self) -> Option<SlotSet> {
+        self.founding.as_ref().map_or(self.shard.map(|shard| shard.slots), |founding| founding.slots)
+    }
+
     /// Returns the announcing replica's current configuration.
     pub fn members_in_force(&self) -> Option<Configuration> {
         self.configuration.clone().or_else(|| self.founding.as_ref().and_then(Founding::configuration))
     }
+}
+
+/// Completes a sentence such as "replica 2 is".
+pub(crate) fn describe_slots(slots: Option<SlotSet>) -> String {
+    slots.map_or("not in a shard".into(), |slots| format!("in the shard with slots {slots}"))
 }
 
 /// The outcome of bootstrap: the cluster that a replica belongs to.
@@ -146,13 +165,18 @@ impl Found {
 }
 
 /// Implements the encoding of a type that may hold a [`Founding`]. It has a format number for a value without a
-/// cluster version, and one for each version, so that an older release reports a newer format.
+/// cluster version, and one for each version, so that an older release reports a newer format. The last number is for
+/// a shard, and also covers the type's `$field`.
 macro_rules! coded {
-    ($($name:ident: $what:literal, $plain:literal, $v7:literal, $v8:literal),*) => {
+    ($($name:ident: $what:literal, $plain:literal, $v7:literal, $v8:literal, $shard:literal $(+ $field:ident)?);*) => {
         $(impl $name {
             /// Encodes the value as a format version byte followed by postcard.
             pub fn encode(&self) -> Vec<u8> {
-                match self.founding.as_ref().and_then(|founding| founding.version) {
+                let (version, slots) = self.founding.as_ref().map_or((None, None), |it| (it.version, it.slots));
+                if slots.is_some() $(|| self.$field.is_some())? {
+                    return extend(vec![$shard], &(self, version, slots $(, self.$field)?));
+                }
+                match version {
                     None => extend(vec![$plain], self),
                     Some(version @ ClusterVersion::V7) => extend(vec![$v7], &(self, version)),
                     Some(version @ ClusterVersion::V8) => extend(vec![$v8], &(self, version)),
@@ -164,16 +188,23 @@ macro_rules! coded {
             /// # Errors
             /// The bytes are malformed or have an unsupported version.
             pub fn decode(bytes: &[u8]) -> Result<$name, String> {
-                let (mut value, version): ($name, _) = match bytes.split_first() {
-                    Some(($plain, body)) => (decode_body($what, body)?, None),
-                    Some(($v7 | $v8, body)) => decode_body($what, body).map(|(value, version)| (value, Some(version)))?,
+                let (mut value, version, slots): ($name, _, _) = match bytes.split_first() {
+                    Some(($plain, body)) => (decode_body($what, body)?, None, None),
+                    Some(($v7 | $v8, body)) => {
+                        decode_body($what, body).map(|(value, version)| (value, Some(version), None))?
+                    }
+                    Some(($shard, body)) => {
+                        let (value, version, slots $(, $field)?) = decode_body($what, body)?;
+                        $(let value = Self { $field, ..value };)?
+                        (value, version, slots)
+                    }
                     Some((format, _)) => {
-                        return Err(format!("{} has version {format}, this program reads version {}", $what, $v8));
+                        return Err(format!("{} has version {format}, this program reads version {}", $what, $shard));
                     }
                     None => return Err(format!("{} is empty", $what)),
                 };
                 if let Some(founding) = &mut value.founding {
-                    founding.version = version;
+                    (founding.version, founding.slots) = (version, slots);
                 }
                 Ok(value)
             }
@@ -181,7 +212,7 @@ macro_rules! coded {
     };
 }
 
-coded!(Label: "a label", 3, 4, 5, Announcement: "an announcement", 6, 7, 8);
+coded!(Label: "a label", 3, 4, 5, 6; Announcement: "an announcement", 6, 7, 8, 9 + shard);
 
 fn decode_body<'a, T: Deserialize<'a>>(what: &str, body: &'a [u8]) -> Result<T, String> {
     match postcard::take_from_bytes(body) {
@@ -220,6 +251,7 @@ pub struct Bootstrap {
     members: Vec<ReplicaId>,
     wish: Wish,
     restored: Option<Restored>,
+    shard: Option<ShardEntry>,
     /// The disk ids of peers that are not part of a cluster either.
     empty: BTreeMap<ReplicaId, u64>,
     /// The cluster version to found the cluster with, unless it starts from a restored state.
@@ -230,13 +262,27 @@ impl Bootstrap {
     /// Starts bootstrap for replica `own` on disk `disk`. `members` includes `own`.
     pub fn new(own: ReplicaId, disk: u64, mut members: Vec<ReplicaId>, wish: Wish) -> Bootstrap {
         members.sort_unstable();
-        Bootstrap { own, disk, members, wish, restored: None, empty: BTreeMap::new(), version: ClusterVersion::NEWEST }
+        Bootstrap {
+            own,
+            disk,
+            members,
+            wish,
+            restored: None,
+            shard: None,
+            empty: BTreeMap::new(),
+            version: ClusterVersion::NEWEST,
+        }
     }
 
     /// Makes the bootstrap start from a restored state. Every replica gets its cluster version with that state, so the
     /// founding record has none.
     pub fn with(self, restored: Restored) -> Bootstrap {
         Bootstrap { wish: restored.wish, restored: Some(restored), ..self }
+    }
+
+    /// Makes the replica found or join only this shard.
+    pub fn for_shard(self, shard: ShardEntry) -> Bootstrap {
+        Bootstrap { shard: Some(shard), ..self }
     }
 
     /// Records the newest version that a member supports. The cluster starts at no later one.
@@ -256,6 +302,7 @@ impl Bootstrap {
             log_file_len: None,
             incarnations: Vec::new(),
             reached: Vec::new(),
+            shard: self.shard,
         }
     }
 
@@ -265,6 +312,15 @@ impl Bootstrap {
     /// The two replicas were started for different clusters, or this replica has not been added yet. The text is meant
     /// for the operator.
     pub fn heard(&mut self, from: ReplicaId, announcement: &Announcement) -> Result<Option<Found>, String> {
+        let slots = self.shard.map(|shard| shard.slots);
+        if announcement.slots() != slots {
+            return Err(format!(
+                "replica {from} is {}, and this one is {}: give all members of a cluster the same --shard and \
+                 --shard-map, also in `skink restore`, and check the addresses in --cluster",
+                describe_slots(announcement.slots()),
+                describe_slots(slots)
+            ));
+        }
         if let Some(founding) = &announcement.founding {
             let own = self.own;
             let configuration = announcement.members_in_force().filter(|configuration| configuration.has_member(own));
@@ -307,6 +363,14 @@ impl Bootstrap {
                 state(&self.restored)
             ));
         }
+        let is_from_split = [self.shard, announcement.shard].iter().flatten().any(|shard| shard.is_from_split);
+        if is_from_split && self.restored.is_none() {
+            return Err(format!(
+                "replica {from} and this one are empty, but their shard comes from a split and must not be founded \
+                 empty: stop its replicas, remove their folders, and create each with `skink restore BACKUP --data DIR \
+                 --shard NAME --shard-map FILE`. If the shard exists already, start its other members"
+            ));
+        }
         self.empty.insert(from, announcement.disk);
         Ok(self.found())
     }
@@ -328,7 +392,8 @@ impl Bootstrap {
         let Wish { cluster, seed, segments, max_value_len } = self.wish;
         let disks = self.members.iter().map(|member| (*member, disk(member))).collect();
         let version = self.restored.is_none().then_some(self.version);
-        let founding = Founding { cluster, seed, segments, max_value_len, disks, version };
+        let slots = self.shard.map(|shard| shard.slots);
+        let founding = Founding { cluster, seed, segments, max_value_len, disks, version, slots };
         let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
         let configuration = Configuration::new(1, self.members.clone(), start)?;
         Some(Found { founding, configuration, log_file_len: None, last_incarnation: FOUNDERS_INCARNATION })
@@ -337,7 +402,7 @@ impl Bootstrap {
 
 #[cfg(test)]
 mod tests {
-    use super::{Announcement, Bootstrap, ClusterVersion, Found, Founding, Label, Restored, Wish};
+    use super::{Announcement, Bootstrap, ClusterVersion, Found, Founding, Label, Restored, ShardEntry, Wish};
     use crate::paxos::{Configuration, MembershipChange, ReplicaId};
     use skink_engine::position::Instance;
 
@@ -371,6 +436,53 @@ mod tests {
         assert!(error.contains("restore the same backup for each replica"), "{error}");
         let error = formation(2, 22, &[1, 2]).heard(replica(1), &with(1, restored(9)).announcement()).unwrap_err();
         assert!(error.contains("replica 1 was restored as of 9") && error.contains("this one is empty"), "{error}");
+    }
+
+    fn shard(own: u8, slots: &str, is_from_split: bool) -> Bootstrap {
+        formation(own, own.into(), &[1, 2]).for_shard(ShardEntry { slots: slots.parse().unwrap(), is_from_split })
+    }
+
+    fn sent(announcement: &Announcement) -> Announcement {
+        Announcement::decode(&announcement.encode()).unwrap()
+    }
+
+    #[test]
+    fn members_must_agree_on_slots() {
+        let hear = |mut first: Bootstrap, second: Bootstrap| first.heard(replica(2), &sent(&second.announcement()));
+        let founding = hear(shard(1, "0-9", false), shard(2, "0-9", false)).unwrap().unwrap().founding;
+        assert_eq!(founding.slots, "0-9".parse().ok());
+        let running = sent(&Announcement { shard: None, ..formed(&founding, &shard(2, "0-9", false)) });
+        let [low, high] = [(1, "0-9"), (2, "10-19")].map(|(own, slots)| shard(own, slots, true).with(restored(9)));
+        for (result, expected) in [
+            (hear(shard(1, "0-9", false), formation(2, 2, &[1, 2])), "replica 2 is not in a shard, and this one is in"),
+            (hear(formation(1, 1, &[1, 2]), shard(2, "0-9", false)), "slots 0-9, and this one is not in a shard"),
+            (hear(low, high), "slots 10-19, and this one is in the shard with slots 0-9"),
+            (shard(1, "0-8", false).heard(replica(2), &running), "slots 0-9, and this one is in the shard with"),
+            (hear(shard(1, "0-9", true), shard(2, "0-9", false)), "must not be founded empty"),
+            (hear(shard(1, "0-9", false), shard(2, "0-9", true)), "must not be founded empty"),
+        ] {
+            assert!(result.as_ref().is_err_and(|error| error.contains(expected)), "{expected}: {result:?}");
+        }
+        assert_eq!(shard(1, "0-9", true).heard(replica(2), &running).unwrap().unwrap().founding, founding);
+    }
+
+    #[test]
+    fn shards_keep_their_encoding() {
+        let mut first = shard(1, "0-9", true).with(restored(9));
+        let second = shard(2, "0-9", true).with(restored(9)).announcement();
+        assert!(second.encode().starts_with(&[9]) && second.encode().ends_with(b"\0\0\x01\x030-9\x01"));
+        let founding = Some(first.heard(replica(2), &sent(&second)).unwrap().unwrap().founding);
+        let label = Label {
+            own: replica(1),
+            disk: 1,
+            incarnation: 1,
+            founding,
+            is_made: true,
+            joined: None,
+            log_file_len: None,
+        };
+        assert!(label.encode().starts_with(&[6]) && label.encode().ends_with(b"\0\x01\x030-9"));
+        assert_eq!(Label::decode(&label.encode()), Ok(label));
     }
 
     fn formed(founding: &Founding, by: &Bootstrap) -> Announcement {
@@ -493,6 +605,7 @@ mod tests {
             max_value_len: 300,
             disks: vec![(replica(2), 300)],
             version: None,
+            slots: None,
         };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
         let joined = joined.with_addresses(vec![(replica(3), "c:1".into())]).unwrap();
@@ -506,7 +619,7 @@ mod tests {
             log_file_len: None,
         };
         let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
-        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 5");
+        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 6");
         let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
         let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
         assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
@@ -527,6 +640,7 @@ mod tests {
             max_value_len: 300,
             disks: vec![(replica(2), 9)],
             version: Some(version),
+            slots: None,
         });
         let announcement = Announcement { founding: founding.clone(), ..formation(2, 9, &[1, 2]).announcement() };
         let bytes = [announcement_format, 2, 1, 2, 9, 1, 6, 8, 4, 172, 2, 1, 2, 9, 0, 0, 0, 0, 0, version as u8];

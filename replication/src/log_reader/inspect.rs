@@ -3,11 +3,13 @@
 
 use crate::paxos::{Entry, OrderingFrame};
 use crate::types::header::{Content, Digests, Header};
+use skink_engine::command::ShardState;
 use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
+use skink_engine::key::slot::SlotSet;
 use skink_engine::position::Instance;
 use skink_engine::wal::{self, Frame, FrameKind, LogFiles, LogOptions};
 use std::collections::{BTreeMap, HashMap};
@@ -46,6 +48,10 @@ pub struct DependencyLogReport {
     pub checkpoint: Instance,
     /// Its numbers of keys, of collections with nodes, and of nodes. The last two include those still to be freed.
     pub contents: [u64; 3],
+    /// Its slots, if it is a shard's.
+    pub slots: Option<SlotSet>,
+    /// Its part in a split.
+    pub shard_state: ShardState,
     /// The batches in the WAL after the checkpoint, in order. The last ones may be undecided.
     pub batches: Vec<OldBatch>,
     /// The number of batches that access each key, by digest.
@@ -81,6 +87,8 @@ impl DependencyLogReport {
         Ok(DependencyLogReport {
             checkpoint: manifest.instance,
             contents,
+            slots: manifest.shape.slots,
+            shard_state: manifest.shard_state(),
             batches: found.into_values().collect(),
             touches,
         })

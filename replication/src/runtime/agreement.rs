@@ -12,19 +12,23 @@ const COMMANDS_VERSION: u16 = 6;
 /// negotiated separately.
 pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
     // List the fields explicitly, so that adding one to `Founding` does not lock out older releases.
-    let Founding { cluster, seed, segments, max_value_len, disks, version: _ } = founding;
+    let Founding { cluster, seed, segments, max_value_len, disks, version: _, slots } = founding;
     let alike = (cluster, seed, segments, max_value_len, disks, HASH_VERSION, COMMANDS_VERSION, log_file_len);
-    let bytes = match postcard::to_stdvec(&alike) {
+    let mut bytes = match postcard::to_stdvec(&alike) {
         Ok(bytes) => bytes,
         Err(error) => unreachable!("plain data can be encoded: {error}"),
     };
     // Two clusters restored from one backup share a cluster id; their disk ids tell them apart.
     let founded = disks.iter().fold(0_u64, |sum, (_, disk)| sum.wrapping_add(*disk)) as u32;
-    let description = format!(
+    let mut description = format!(
         "cluster {cluster:016x} (founded as {founded:08x}), {segments} segments, values up to {max_value_len} \
          bytes, key hash {HASH_VERSION}, commands {COMMANDS_VERSION}, --log-file-mb {}",
         log_file_len >> 20
     );
+    if let Some(slots) = slots {
+        bytes.extend(slots.to_string().into_bytes());
+        description = format!("slots {slots} in {description}");
+    }
     Agreement::new(&bytes, &description)
 }
 
@@ -46,6 +50,7 @@ mod tests {
             max_value_len: 1 << 20,
             disks,
             version: Some(ClusterVersion::NEWEST),
+            slots: None,
         };
         let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 6, 128, 128, 128, 1];
         let text = format!(

@@ -17,7 +17,7 @@ use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Stage};
-use skink_engine::engine::{Engine, EngineOptions, Identity};
+use skink_engine::engine::{Engine, EngineOptions, Identity, ShardEntry};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -154,6 +154,12 @@ pub(super) fn join(
         if let Some(restored) = restored {
             formation = formation.with(restored);
         }
+        if let Some(slots) = options.engine.slots {
+            let entry = options.shard.as_ref().and_then(|shard| shard.entry);
+            formation = formation.for_shard(entry.unwrap_or(ShardEntry { slots, is_from_split: false }));
+            // A peer of an older release must not lower the version that a shard is founded at.
+            transport.set_versions(WireVersions::at(ClusterVersion::V8));
+        }
         let found = form(root, cluster, formation, &mut transport)?;
         let incarnation = found.next_incarnation(environment.clock.now_ms(), (environment.random)() as u32);
         // Validate the founder's settings now, because they become permanent once the label is written.
@@ -196,9 +202,11 @@ pub(super) fn join(
         log_file_len: Some(log_file_len),
         incarnations: Vec::new(),
         reached: Vec::new(),
+        shard: None,
     };
     transport.set_discovery(announcement.encode());
-    let first_version = founding.version.unwrap_or(ClusterVersion::OLDEST);
+    let oldest_version = if founding.slots.is_some() { ClusterVersion::V8 } else { ClusterVersion::OLDEST };
+    let first_version = founding.version.unwrap_or(oldest_version);
     transport.set_versions(WireVersions::at(made.map_or(first_version, |format| format.version)));
     let membership =
         Membership { own: label.own, incarnation: label.incarnation, is_founder: label.is_founder(), configuration };
@@ -210,6 +218,7 @@ pub(super) fn join(
         // A founder never waits for a state: its peers may have none either.
         version: if label.is_founder() { Some(first_version) } else { founding.version },
         log_file_len,
+        slots: founding.slots,
     };
     let cluster_identity = Some(ClusterIdentity { founding, announcement, label });
     Ok((Joined { membership, engine, cluster_identity }, transport))
@@ -252,7 +261,7 @@ fn has_joined_later(environment: &Environment, root: &Path) -> bool {
     intact_label(environment, root).is_some_and(|label| label.founding.is_some() && !label.is_founder())
 }
 
-fn intact_label(environment: &Environment, root: &Path) -> Option<Label> {
+pub(super) fn intact_label(environment: &Environment, root: &Path) -> Option<Label> {
     Label::decode(&label::read(environment, root).ok()??).ok()
 }
 

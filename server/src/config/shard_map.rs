@@ -15,6 +15,7 @@
 use super::address::PeerAddress;
 use crate::util::hot_reload::FileContents;
 use serde::Deserialize;
+use skink_engine::engine::ShardEntry;
 use skink_engine::key::slot::{Slot, SlotRange, SlotSet};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -111,6 +112,11 @@ impl ShardMap {
 }
 
 impl Shard {
+    /// Returns what founding or restoring this shard depends on.
+    pub fn entry(&self) -> ShardEntry {
+        ShardEntry { slots: self.slots, is_from_split: self.from_split }
+    }
+
     fn check(&self) -> Result<(), String> {
         let Shard { name, servers, .. } = self;
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

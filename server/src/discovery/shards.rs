@@ -1,8 +1,10 @@
 //! The state behind the Redis Cluster protocol: which shard serves each slot, and where its clients should connect.
 
-use crate::config::{ShardMap, ShardMapError, Sharding};
+use crate::config::{Shard, ShardMap, ShardMapError, Sharding};
 use crate::util::hot_reload::FileContents;
+use skink_engine::engine::Engine;
 use skink_engine::key::slot::{Slot, SlotSet};
+use skink_replication::runtime::ShardOptions;
 use skink_replication::types::address::Endpoint;
 use thiserror::Error;
 
@@ -26,8 +28,17 @@ pub(crate) struct Shards {
 impl Shards {
     pub(crate) fn open(sharding: &Sharding) -> Result<Shards, ShardMapError> {
         let map = sharding.map().map(|path| ShardMap::read(path, &mut FileContents::default())).transpose()?;
-        let own = sharding.name().zip(map.as_ref()).and_then(|(name, map)| map.named(name)).map(|shard| shard.slots);
-        Ok(Shards { own, map })
+        Ok(Shards { own: None, map })
+    }
+
+    /// Returns the settings with which the replica of this shard starts.
+    pub(crate) fn options(&self, name: &str) -> ShardOptions {
+        ShardOptions { name: name.into(), entry: self.map.as_ref().and_then(|map| map.named(name)).map(Shard::entry) }
+    }
+
+    /// Takes this shard's slots from its state, once the replica has started.
+    pub(crate) fn serving(self, engine: &Engine) -> Shards {
+        Shards { own: engine.slots().copied(), ..self }
     }
 
     /// Returns this shard's slots, or `None` if the cluster is not a shard and only announces all slots.

@@ -1,6 +1,6 @@
 //! `skink inspect`: prints the internal structures of a data directory.
 
-use crate::commands::verify::bytes;
+use crate::commands::verify::{bytes, shard_lines};
 use crate::config::cli::{InspectArguments, InspectCommand};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -60,7 +60,7 @@ fn text(found: &DependencyLogReport, limit: usize) -> String {
         ("most accessed digests", if busiest.is_empty() { "none".to_string() } else { busiest.join(", ") }),
     ];
     let mut text = String::new();
-    for (name, value) in lines {
+    for (name, value) in shard_lines(found.slots, found.shard_state).into_iter().chain(lines) {
         // Writing to a string does not fail.
         let _ = writeln!(text, "{name:<30} {value}");
     }
@@ -106,7 +106,14 @@ mod tests {
             batch(10, Touched::Nothing),
         ];
         let touches = HashMap::from([(1, 1), (2, 1), (0xabc, 7)]);
-        let found = DependencyLogReport { checkpoint: at(7), contents: [0; 3], batches, touches };
+        let found = DependencyLogReport {
+            checkpoint: at(7),
+            contents: [0; 3],
+            slots: None,
+            shard_state: Default::default(),
+            batches,
+            touches,
+        };
         let shown = text(&found, 2);
         for part in [
             "newest checkpoint              7\n",

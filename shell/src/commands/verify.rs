@@ -6,8 +6,10 @@ use crate::terminal::report;
 use skink_engine::backup::archive::Extent;
 use skink_engine::backup::repository;
 use skink_engine::backup::verify::{VerifyReport, verify_with_progress};
+use skink_engine::command::ShardState;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
+use skink_engine::key::slot::SlotSet;
 use skink_replication::restore::{History, format_range};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -67,6 +69,7 @@ fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Dura
         ("segment files", format!("{} ({})", found.segment_files, bytes(found.segment_bytes))),
         ("WAL frames", found.log_frames.to_string()),
     ];
+    lines.extend(shard_lines(found.slots, found.shard_state));
     if found.archived_batches > 0 {
         lines.push(("archived batches", found.archived_batches.to_string()));
     }
@@ -92,6 +95,18 @@ fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Dura
         let _ = writeln!(text, "  {name:<30} {value}");
     }
     text
+}
+
+/// Returns the lines of a report on a checkpoint's slots and shard state. There are none unless it is a shard's, or was
+/// taken during a split.
+pub fn shard_lines(slots: Option<SlotSet>, state: ShardState) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::from_iter(slots.map(|slots| ("slots", slots.to_string())));
+    match state.split() {
+        Some(split) => lines.push(("shard state", format!("{} in split {split}", state.name()))),
+        None if slots.is_some() => lines.push(("shard state", state.name().into())),
+        None => {}
+    }
+    lines
 }
 
 /// Formats a byte count in the largest binary unit that fits.

@@ -248,6 +248,13 @@ pub struct RestoreArguments {
     /// old clock was ahead
     #[arg(long, value_name = "SECONDS", requires = "reset_clock", allow_negative_numbers = true)]
     pub shift_deadlines: Option<Option<i64>>,
+    /// Restore one part of a split: keep only the keys of this shard in --shard-map. The source must be retired; see
+    /// skink split
+    #[arg(long, value_name = "NAME", requires = "shard_map", conflicts_with_all = ["on_demand", "accept_data_loss"])]
+    pub shard: Option<String>,
+    /// The shard map that describes the shards after the split
+    #[arg(long, value_name = "FILE", requires = "shard")]
+    pub shard_map: Option<PathBuf>,
 }
 
 /// Arguments of `skink export`.

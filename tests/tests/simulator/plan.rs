@@ -162,6 +162,7 @@ impl Plan {
             max_value_len: MAX_VALUE_LEN,
             identity: Some(Identity { cluster: 1, seed: self.seed }),
             version: Some(self.version),
+            slots: None,
         }
     }
 

@@ -58,7 +58,7 @@ impl Rebuilds {
 fn founding(plan: &Plan) -> Founding {
     let disks = (0..plan.members).map(|at| (replica(at), FOUNDERS_DISK)).collect();
     let (segments, version) = (plan.engine_options().segments, Some(plan.version));
-    Founding { cluster: 1, seed: plan.seed, segments, max_value_len: MAX_VALUE_LEN, disks, version }
+    Founding { cluster: 1, seed: plan.seed, segments, max_value_len: MAX_VALUE_LEN, disks, version, slots: None }
 }
 
 impl Machine {
@@ -238,6 +238,7 @@ impl World {
                 log_file_len: None,
                 incarnations: process.node.known_incarnations(),
                 reached: Vec::new(),
+                shard: None,
             };
             let (is_reliable, asked) = (Some(process.node.is_reliable()), environment.clock.elapsed());
             rebuild.heard(replica(peer.index), Report { announcement, is_reliable, asked });

@@ -26,7 +26,15 @@ fn replica(number: u8) -> ReplicaId {
 
 fn founding() -> Founding {
     let disks = (1..=3).map(|number| (replica(number), 7)).collect();
-    Founding { cluster: 1, seed: 2, segments: 2, max_value_len: 1024, disks, version: Some(ClusterVersion::NEWEST) }
+    Founding {
+        cluster: 1,
+        seed: 2,
+        segments: 2,
+        max_value_len: 1024,
+        disks,
+        slots: None,
+        version: Some(ClusterVersion::NEWEST),
+    }
 }
 
 fn announcement(id: u32, members: &[u8]) -> Announcement {
@@ -40,6 +48,7 @@ fn announcement(id: u32, members: &[u8]) -> Announcement {
         log_file_len: None,
         incarnations: Vec::new(),
         reached: Vec::new(),
+        shard: None,
     }
 }
 

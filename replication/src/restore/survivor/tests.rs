@@ -25,6 +25,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     max_value_len: 1024,
     identity: None,
     version: Some(ClusterVersion::NEWEST),
+    slots: None,
 };
 
 fn at(instance: u64) -> Instance {
@@ -69,6 +70,7 @@ impl Fixture {
             segments: 2,
             max_value_len: 1024,
             disks,
+            slots: None,
             version: Some(ClusterVersion::NEWEST),
         });
         let label = Label {

@@ -1,9 +1,10 @@
 //! The report and the warnings that `skink restore` prints.
 
 use super::{point, salvage};
-use crate::commands::verify::bytes;
+use crate::commands::verify::{bytes, shard_lines};
 use crate::config::cli::RestoreArguments;
 use crate::process::ownership;
+use skink_engine::command::ShardState;
 use skink_replication::node::MAX_LEAD_MS;
 use skink_replication::restore::{ClockResetReport, REVISION_STEP, ReplayReport, Report};
 use std::fmt::Write as _;
@@ -28,8 +29,15 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         0 => "unchanged: the source is the output of a restore, and this is an identical copy".to_string(),
         steps => format!("advanced by {steps} step(s) of {REVISION_STEP} instances"),
     };
+    lines.extend(shard_lines(restored.slots, restored.shard_state));
+    match restored.split {
+        Some(split) => lines.extend([
+            ("keys", format!("{} kept, {} dropped", restored.keys, split.dropped_keys)),
+            ("open deliveries", format!("{} kept, {} dropped", split.kept_deliveries, split.dropped_deliveries)),
+        ]),
+        None => lines.push(("keys", restored.keys.to_string())),
+    }
     lines.extend([
-        ("keys", restored.keys.to_string()),
         ("segment files", format!("{} ({})", restored.segment_files, bytes(restored.bytes))),
         ("revisions", revisions),
         ("continues after instance", restored.instance.to_string()),
@@ -130,6 +138,13 @@ pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u6
              server has copied every segment",
             fault.without_advice()
         ));
+    }
+    if let ShardState::Retired(_) | ShardState::Replaced(_) = report.restored.shard_state {
+        warnings.push(
+            "the source was retired for a split, so the result refuses data requests; to create a part of the split, \
+             restore again with --shard and --shard-map"
+                .into(),
+        );
     }
     if report.skips_later_writes {
         warnings.push(format!(

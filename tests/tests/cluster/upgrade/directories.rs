@@ -42,6 +42,7 @@ fn unfinished_upgrade_is_reported_until_finalization() {
         max_value_len: 1 << 20,
         identity: None,
         version: version_7,
+        slots: None,
     };
     drop(Engine::open(Environment::real(), &data, options).unwrap());
     let metrics_address = Addresses::free().client(1);

@@ -71,7 +71,7 @@ fn newer_format_version_is_refused() {
     let (_folder, data, state) = original();
     // The server must not fall back to the older checkpoint.
     let manifest = newest_checkpoint(&data).join("MANIFEST");
-    for (path, reads) in [(manifest, "reads version 6"), (data.join("FORMAT"), "reads version 2")] {
+    for (path, reads) in [(manifest, "reads version 7"), (data.join("FORMAT"), "reads version 3")] {
         let bytes = fs::read(&path).unwrap();
         let mut other = bytes.clone();
         other[8] = 9;

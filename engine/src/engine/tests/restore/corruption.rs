@@ -148,11 +148,11 @@ fn invalid_or_incompatible_backup_is_rejected() {
         refusal("/backups/today")
     };
     let mut bytes = manifest.encode();
-    bytes[8] = 7;
+    bytes[8] = 8;
     let end = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..end]);
     bytes[end..].copy_from_slice(&crc.to_le_bytes());
-    assert!(put(&bytes).contains("it has format version 7, this program reads version 6"));
+    assert!(put(&bytes).contains("it has format version 8, this program reads version 7"));
     let mut other = manifest.clone();
     other.shape.hash_version += 1;
     assert!(put(&other.encode()).contains("and hash version 2"));

@@ -1,0 +1,88 @@
+//! Compares the shard settings with the data directory at startup. A directory's own slots always decide (P1); the map
+//! gives them only to a new one.
+
+use super::joining::intact_label;
+use super::{ReplicaOptions, ShardOptions};
+use skink_engine::command::ShardState;
+use skink_engine::directory::{Directory, Stage};
+use skink_engine::engine::Engine;
+use skink_engine::env::Environment;
+use skink_engine::error::Fault;
+use skink_engine::key::slot::SlotSet;
+use std::path::Path;
+
+/// Returns the slots that a data directory has or will get; `None` if it is not a shard's. It writes nothing.
+///
+/// # Errors
+/// The settings contradict the directory, or cannot found a shard.
+pub(super) fn check(
+    environment: &Environment,
+    root: &Path,
+    options: &ReplicaOptions,
+) -> Result<Option<SlotSet>, Fault> {
+    let directory = Directory::at(root);
+    let format = match directory.has_format(environment) {
+        Ok(true) => directory.read_format(environment).map(Some),
+        result => result.map(|_| None),
+    };
+    let existing = match format {
+        Ok(Some(format)) if format.stage == Stage::Complete => Some(format.shape.slots),
+        Ok(Some(format)) if format.stage == Stage::BeingRestored && options.shard.is_some() => {
+            return Err(directory.half_restored());
+        }
+        // A member's label is written before its other files.
+        Ok(_) => intact_label(environment, root).and_then(|label| label.founding).map(|founding| founding.slots),
+        // Startup reports this with better advice.
+        Err(_) if options.shard.is_none() => None,
+        Err(fault) => return Err(fault),
+    };
+    let slots = match (existing, &options.shard) {
+        (Some(slots), shard) => check_existing(slots, shard.as_ref()).map(|()| slots),
+        (None, Some(shard)) => check_new(shard, options.cluster.is_some()).map(Some),
+        (None, None) => Ok(None),
+    };
+    slots.map_err(|problem| Fault::Refused(format!("{} {problem}", root.display())))
+}
+
+fn check_existing(slots: Option<SlotSet>, shard: Option<&ShardOptions>) -> Result<(), String> {
+    match (slots, shard) {
+        (Some(slots), None) => {
+            Err(format!("holds the shard with slots {slots}: start it with --shard NAME and --shard-map FILE"))
+        }
+        (None, Some(ShardOptions { name, .. })) => Err(format!(
+            "holds data that is not a shard's: start it with --redis-cluster instead of --shard. To divide its data, \
+             run `skink split retire`, and create shard {name} from a backup with `skink restore --shard`"
+        )),
+        (Some(slots), Some(ShardOptions { name, entry: Some(entry) })) if entry.slots != slots => Err(format!(
+            "holds the shard with slots {slots}, but the shard map gives slots {} to shard {name}: correct --shard, \
+             the map or the data directory. A shard's slots never change; the parts of a split need new names, and \
+             `skink restore --shard`",
+            entry.slots
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_new(ShardOptions { name, entry }: &ShardOptions, is_member: bool) -> Result<SlotSet, String> {
+    match entry {
+        None => Err(format!("holds no data, and the shard map has no shard {name}: correct --shard or the map")),
+        // A member may be a replacement, which only its peers can tell.
+        Some(entry) if entry.is_from_split && !is_member => Err(format!(
+            "holds no data, but shard {name} comes from a split and must not be founded empty: create the directory \
+             with `skink restore BACKUP --data DIR --shard {name} --shard-map FILE`"
+        )),
+        Some(entry) => Ok(entry.slots),
+    }
+}
+
+/// Warns if the map does not name a shard that still serves.
+pub(super) fn warn_if_unmapped(engine: &Engine, options: &ReplicaOptions) {
+    if let Some(ShardOptions { name, entry: None }) = &options.shard
+        && engine.store().settings().shard_state == ShardState::Active
+    {
+        tracing::warn!(
+            "the shard map has no shard {name}, which is active as of its last checkpoint: unless it has been retired \
+             since, correct --shard or the map"
+        );
+    }
+}

@@ -10,6 +10,7 @@ pub(crate) mod timeouts;
 
 pub use address::{AddressError, PeerAddress};
 pub use queue_pattern::{InvalidPattern, QueuePattern};
+pub(crate) use shard_map::MAX_SHARDS;
 pub use shard_map::{Shard, ShardMap, ShardMapError};
 
 use crate::net::peer_tls::PeerCertificate;
@@ -114,6 +115,19 @@ impl Sharding {
     }
 }
 
+/// How a server connects to the client ports of other shards, to poll them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ShardAccess {
+    /// The user to log in as, if it is not `default`.
+    pub user: Option<String>,
+    /// The file whose first line is the password. Without it, there is no login.
+    pub password_file: Option<PathBuf>,
+    /// The PEM file of the CAs that sign the other shards' certificates. Without it, there is no TLS.
+    pub ca: Option<PathBuf>,
+    /// With `ca`, the PEM file of a client certificate and its private key.
+    pub certificate: Option<PathBuf>,
+}
+
 /// The settings that a server starts with.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
@@ -129,8 +143,10 @@ pub struct ServerConfig {
     pub advertise: Option<Endpoint>,
     /// Enables the Sentinel port. A replica that is cut off from its cluster then closes its client connections.
     pub sentinel: Option<SentinelConfig>,
-    /// Enables the Redis Cluster protocol.
+    /// Enables the Redis Cluster protocol, which has the same effect on a replica that is cut off.
     pub sharding: Option<Sharding>,
+    /// The login and TLS for polling the other shards of the map.
+    pub shard_access: ShardAccess,
     /// Engine options, used when creating a data directory.
     pub engine: EngineOptions,
     /// Replica options; the server overrides their `engine` and `advertised` fields.
@@ -168,6 +184,7 @@ impl ServerConfig {
             advertise: None,
             sentinel: None,
             sharding: None,
+            shard_access: ShardAccess::default(),
             engine: EngineOptions::default(),
             replica: ReplicaOptions::default(),
             io_threads: 0,

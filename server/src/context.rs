@@ -13,6 +13,7 @@ use crate::activity::slow_log::SlowLog;
 use crate::activity::trouble::Trouble;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
+use crate::discovery::failover::Failover;
 use crate::discovery::sentinel::Sentinel;
 use crate::discovery::sentinel::clients::MasterClients;
 use crate::discovery::shards::Shards;
@@ -59,6 +60,8 @@ pub struct ServerContext {
     pub(crate) shards: Option<Arc<Shards>>,
     /// The check of requests against them, under the same condition.
     pub(crate) slot_check: Option<SlotCheck>,
+    /// Whether clients should use another replica, if Sentinel or the Redis Cluster protocol lets them find one.
+    pub(crate) failover: Option<Arc<Failover>>,
     /// Publish and subscribe.
     pub(crate) broker: Arc<Broker>,
     /// The clients that wait in blocking commands.
@@ -113,14 +116,19 @@ impl ServerContext {
         self.monitor.lock().poll(&self.replica, &self.history);
     }
 
-    /// Returns whether Sentinel is enabled and clients must use another replica.
+    /// Returns whether clients can find another replica, and must use one.
     pub fn sends_clients_elsewhere(&self) -> bool {
-        self.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_cut_off(&self.replica))
+        self.failover.as_ref().is_some_and(|failover| failover.is_cut_off(&self.replica))
     }
 
     /// Returns the master's address, if Sentinel is enabled and its clients must take this server for a replica.
     pub(crate) fn followed_master(&self) -> Option<Endpoint> {
         self.sentinel.as_ref()?.followed_master(&self.replica)
+    }
+
+    /// Returns the mode in `HELLO` and `INFO`.
+    pub(crate) fn mode(&self) -> &'static str {
+        if self.shards.is_some() { "cluster" } else { "standalone" }
     }
 
     pub(crate) fn master_clients(&self) -> MasterClients<'_> {

@@ -38,10 +38,13 @@ mod util;
 pub use auth::file::UserFileError;
 pub use config::{
     AddressError, InvalidPattern, LogControl, PeerAddress, QueuePattern, SentinelAuth, SentinelConfig, ServerConfig,
-    Shard, ShardMap, ShardMapError, Sharding, UserFile,
+    Shard, ShardAccess, ShardMap, ShardMapError, Sharding, UserFile,
 };
+pub use discovery::shards::files::ShardFileError;
+pub use discovery::shards::link::ShardAccessError;
 pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
+pub use net::trust::Trusted;
 pub use proxy::redelivery;
 pub use server::limits::{check_offline_memory, reserve_descriptors};
 pub use server::{LiveSettings, Reloader, RunningServer, StartError, Stopper, start, start_reporting};

@@ -7,6 +7,7 @@ pub(crate) mod peer_tls;
 mod send_queue;
 pub(crate) mod socket;
 pub(crate) mod tls;
+pub(crate) mod trust;
 
 /// The listen backlog; the system may cap it.
 pub(crate) const BACKLOG: i32 = 1024;

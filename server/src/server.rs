@@ -17,10 +17,11 @@ use crate::activity::slow_log::SlowLog;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::timeouts::DRAIN_TIMEOUT;
-use crate::config::{ServerConfig, ShardMapError, Sharding};
+use crate::config::{ServerConfig, Sharding};
 use crate::context::{ServerContext, reconfigure};
 use crate::discovery::sentinel::Sentinel;
 use crate::discovery::shards::Shards;
+use crate::discovery::shards::files::{ShardFileContents, ShardFileError, ShardFiles};
 use crate::discovery::slot_check::SlotCheck;
 use crate::discovery::topology::Topology;
 use crate::history::{Event, History, Kind, Monitor};
@@ -80,9 +81,9 @@ pub enum StartError {
     /// The ACL file or the password file cannot be used.
     #[error(transparent)]
     Users(#[from] UserFileError),
-    /// The shard map cannot be used.
+    /// The shard map, or a file for polling other shards, cannot be used.
     #[error(transparent)]
-    ShardMap(#[from] ShardMapError),
+    ShardFile(#[from] ShardFileError),
     /// The certificate cannot be used.
     #[error(transparent)]
     Certificate(#[from] Box<CertificateError>),
@@ -142,9 +143,10 @@ pub struct LiveSettings {
     peer_tls: Option<FileContents>,
     /// The names and values of what `CONFIG SET` can change.
     values: Vec<(String, String)>,
+    shards: ShardFileContents,
 }
 
-/// Makes a server read its users and certificate again.
+/// Makes a server read its users, certificates and shard map again.
 #[derive(Clone)]
 pub struct Reloader {
     context: Arc<ServerContext>,
@@ -153,23 +155,25 @@ pub struct Reloader {
 impl Reloader {
     /// Reloads the files and logs the outcome. If one is invalid, its previous contents stay in use.
     pub fn reload(&self) {
-        let ServerContext { access, config, tls, peer_tls, .. } = self.context.as_ref();
-        if config.users.is_none() && tls.is_none() && peer_tls.is_none() {
+        let ServerContext { access, config, tls, peer_tls, shards, .. } = self.context.as_ref();
+        if config.users.is_none() && tls.is_none() && peer_tls.is_none() && shards.is_none() {
             tracing::info!("nothing to reload: no ACL file, password file or certificate is configured");
         }
         drop(access.reload());
         tls.iter().for_each(Tls::reload);
         peer_tls.iter().for_each(|tls| tls.reload());
+        shards.iter().for_each(|shards| shards.files.reload());
     }
 
     /// Returns the settings that are in effect, or were when the server stopped.
     pub fn live_settings(&self) -> LiveSettings {
-        let ServerContext { access, tls, peer_tls, .. } = self.context.as_ref();
+        let ServerContext { access, tls, peer_tls, shards, .. } = self.context.as_ref();
         LiveSettings {
             users: access.contents(),
             tls: tls.as_ref().map(Tls::contents),
             peer_tls: peer_tls.as_deref().map(PeerTlsFiles::contents),
             values: reconfigure::settings(&self.context).map(|(name, value)| (name.into(), value)).collect(),
+            shards: shards.as_ref().map(|shards| shards.files.contents()).unwrap_or_default(),
         }
     }
 }
@@ -200,7 +204,7 @@ pub fn start_reporting(
     let tls = tls.transpose().map_err(Box::new)?;
     let peer_tls = config.peer_certificate.clone().map(|files| PeerTlsFiles::open(files, previous.peer_tls));
     let peer_tls = peer_tls.transpose().map_err(Box::new)?.map(Arc::new);
-    let shards = config.sharding.as_ref().map(Shards::open).transpose()?;
+    let shard_files = ShardFiles::open(&config, previous.shards)?;
     let listen = |flag, address: SocketAddr| {
         if !address.ip().is_loopback() && !access.requires_login() {
             return Err(StartError::NotLoopback(address));
@@ -217,11 +221,11 @@ pub fn start_reporting(
     let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
-    let shard_name = config.sharding.as_ref().and_then(Sharding::name);
-    replica_options.shard = shards.as_ref().zip(shard_name).map(|(shards, name)| shards.options(name));
+    replica_options.shard = config.sharding.as_ref().and_then(Sharding::name).map(|name| shard_files.options(name));
     let advertised = config.advertised(address, sentinel_address);
-    if let (Some(tls), Some(sentinel)) = (&tls, &advertised.sentinel) {
-        [&advertised.client, sentinel].into_iter().for_each(|address| tls.warn_unless_valid_for(address));
+    let has_failover = config.sentinel.is_some() || config.sharding.is_some();
+    if let Some(tls) = tls.as_ref().filter(|_| has_failover) {
+        std::iter::once(&advertised.client).chain(&advertised.sentinel).for_each(|it| tls.warn_unless_valid_for(it));
     }
     replica_options.advertised = Some(advertised);
     if let (Some(cluster), Some(peer_tls)) = (&mut replica_options.cluster, &peer_tls) {
@@ -245,7 +249,6 @@ pub fn start_reporting(
     let mut replica = replica?;
     let request_clock = replica.request_clock();
     let replica = Arc::new(replica);
-    let shards = shards.map(|shards| Arc::new(shards.serving(replica.engine())));
     // A replica that has just joined a cluster has that cluster's number of segments.
     let connection_capacity = connection_capacity(&config, replica.engine().store().segment_count())?;
     let max_connections = config.max_connections.min(connection_capacity);
@@ -264,6 +267,7 @@ pub fn start_reporting(
         Arc::new(Sentinel::new(settings, address, admission()))
     });
     let admission = admission();
+    let shards = config.sharding.as_ref().map(|it| Arc::new(Shards::new(it, shard_files, Arc::clone(&replica))));
     // The master's clients see each other across replicas, so their IDs must differ.
     let own = config.replica.cluster.as_ref().filter(|_| sentinel.is_some()).map_or(0, |cluster| cluster.own.get());
     let clients = Arc::new(Clients::after(u64::from(own) * CLIENT_IDS_PER_REPLICA));
@@ -285,6 +289,7 @@ pub fn start_reporting(
         sentinel,
         slot_check: shards.clone().map(SlotCheck::new),
         shards,
+        failover: has_failover.then(Arc::default),
         broker: Broker::attach(&replica),
         waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),
         counters: Counters::new(io_threads),
@@ -325,6 +330,7 @@ pub fn start_reporting(
         let builder = std::thread::Builder::new().name(format!("skink-io-{number}"));
         threads.push(builder.spawn(run).map_err(StartError::Thread)?);
     }
+    context.shards.iter().for_each(|shards| shards.wait_for_successors());
     if let Some((listener, sentinel)) = sentinel_listener.zip(context.sentinel.clone()) {
         listener.start(Arc::clone(&sentinel.admission), Some(sentinel), senders.clone()).map_err(StartError::Thread)?;
     }

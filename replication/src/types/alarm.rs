@@ -49,11 +49,13 @@ pub enum Alarm {
     ClockSkew = 14,
     /// WAL writes take much longer than on a quorum of other replicas.
     SlowDisk = 15,
+    /// Another shard serves slots for which this cluster is active too.
+    ShardOverlap = 16,
 }
 
 impl Alarm {
     /// Every alarm.
-    pub const ALL: [Alarm; 16] = [
+    pub const ALL: [Alarm; 17] = [
         Alarm::Corruption,
         Alarm::Divergence,
         Alarm::DiskFull,
@@ -70,6 +72,7 @@ impl Alarm {
         Alarm::ScriptStuck,
         Alarm::ClockSkew,
         Alarm::SlowDisk,
+        Alarm::ShardOverlap,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -91,6 +94,7 @@ impl Alarm {
             Alarm::ScriptStuck => "script_stuck",
             Alarm::ClockSkew => "clock_skew",
             Alarm::SlowDisk => "slow_disk",
+            Alarm::ShardOverlap => "shard_overlap",
         }
     }
 
@@ -113,6 +117,7 @@ impl Alarm {
             Alarm::ScriptStuck => "a script cannot be interrupted, and occupies a core",
             Alarm::ClockSkew => "the system clock differs from the cluster time",
             Alarm::SlowDisk => "the disk is much slower than those of the other replicas, so one of them should lead",
+            Alarm::ShardOverlap => "another shard serves slots for which this cluster is active too",
         }
     }
 
@@ -144,6 +149,9 @@ impl Alarm {
             Alarm::ScriptStuck => "find its client with SLOWLOG GET at each replica and stop it, then restart this one",
             Alarm::ClockSkew => "synchronize all machines with the same time server; no restart is needed",
             Alarm::SlowDisk => "check the disk, its IO limits and what else uses it, or replace it",
+            Alarm::ShardOverlap => {
+                "stop the cluster whose data is wrong, such as one restored from before a split, or correct the shard map"
+            }
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {
                 "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide \

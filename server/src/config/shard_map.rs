@@ -24,7 +24,7 @@ use thiserror::Error;
 /// Maximum file size, in bytes.
 const MAX_FILE_LEN: u64 = 1 << 20;
 /// Every server keeps a connection to each other shard.
-const MAX_SHARDS: usize = 128;
+pub(crate) const MAX_SHARDS: usize = 128;
 /// The most members that a cluster can have.
 const MAX_SERVERS: usize = 15;
 /// Maximum length of a shard's name, in bytes.

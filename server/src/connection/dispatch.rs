@@ -13,6 +13,7 @@ use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
 use crate::auth::needs::Needs;
 use crate::discovery::slot_check::{SlotCheck, Slots};
+use crate::observability::queries::CLUSTER_DISABLED;
 use crate::redis::{
     self, ConnectionRequest, Flags, InMulti, LocalRequest, Request, RequestError, ScriptRequest, Shape, WaitsFor, table,
 };
@@ -213,6 +214,12 @@ impl Connection {
     /// Rejects an unknown command or a wrong argument count.
     fn reject_unknown(&mut self, arguments: &Arguments, error: &RequestError) {
         let spec = arguments.first().and_then(|name| table::lookup(name));
+        if spec.is_some_and(|spec| spec.name == "cluster")
+            && arguments.len() > 1
+            && self.context.server.shards.is_none()
+        {
+            return self.reject(CLUSTER_DISABLED);
+        }
         if spec.is_none_or(|spec| spec.rules.in_multi != InMulti::Ends) {
             return self.reject(error);
         }

@@ -183,8 +183,9 @@ impl Connection {
         if matches!(request, LocalRequest::ClientInfo | LocalRequest::ClientList(_)) {
             self.publish_usage();
         }
-        let Connection { context, client, session, auth, subscriptions, .. } = self;
-        Local { server: &context.server, client, session, auth, subscriptions, prepared }.answer(request, changes)
+        let Connection { context, client, session, auth, subscriptions, socket, .. } = self;
+        Local { server: &context.server, client, local_ip: socket.local, session, auth, subscriptions, prepared }
+            .answer(request, changes)
     }
 
     pub(super) fn apply(&mut self, changes: Changes) {
@@ -297,7 +298,7 @@ impl Connection {
         }
         let version = hello.version.unwrap_or(self.pipeline.output().version());
         self.pipeline.output_mut().set_version(version);
-        self.pipeline.frame(&hello::reply(Port::Data, version, self.session.id()));
+        self.pipeline.frame(&hello::reply(&self.context.server, Port::Data, version, self.session.id()));
     }
 
     /// Handles `STATEMENT`.

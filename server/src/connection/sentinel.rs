@@ -273,7 +273,7 @@ impl SentinelConnection {
         }
         request.name.iter().for_each(|name| self.client.set_name(name));
         self.version = request.version.unwrap_or(self.version);
-        Ok(hello::reply(Port::Sentinel, self.version, self.client.id()))
+        Ok(hello::reply(&self.server, Port::Sentinel, self.version, self.client.id()))
     }
 
     fn report(&self) -> Report<'_> {

@@ -5,6 +5,7 @@ use crate::discovery::shards::Redirect;
 use crate::discovery::slot_check::{Reach, Slots, Verdict, Violation};
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, InMulti, Request, RequestError};
 use crate::statement::Statement;
+use skink_replication::types::address::Endpoint;
 use std::fmt::Display;
 
 impl Connection {
@@ -39,9 +40,20 @@ impl Connection {
             Verdict::Redirect(redirect) => return self.turn_away(spec, request, redirect),
         }
         if let Some(slot) = reach.slots.first() {
+            if let Some(member) = self.alternative(spec) {
+                self.client.dismiss();
+                return self.turn_away(spec, request, Redirect::Moved(slot, member));
+            }
             self.transaction.add_slot(slot);
         }
         true
+    }
+
+    /// Returns another member of this shard, if this replica cannot serve a request for one of its slots.
+    fn alternative(&self, spec: &CommandSpec) -> Option<Endpoint> {
+        let (server, is_read) = (&self.context.server, spec.flags.has(Flags::READ_ONLY));
+        let failover = server.failover.as_ref().filter(|_| !(is_read && self.session.stale_reads()))?;
+        failover.alternative(&server.replica, is_read)
     }
 
     /// Returns whether the statements of a request may run, and otherwise answers it. It can only be redirected as a

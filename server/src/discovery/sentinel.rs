@@ -3,9 +3,8 @@
 //! ```text
 //! replica status --> Topology --> replies to SENTINEL and INFO
 //!                       |
-//!                       '--> Sentinel::watch --> events for subscribers
-//!                                            |-> the role on the data port, and who the master's clients are
-//!                                            '-> cut off: the clients of the data port are dismissed
+//!                       '--> Sentinel::observer --> events for subscribers
+//!                                               '-> the role on the data port, and who the master's clients are
 //! ```
 //!
 //! Sentinels neither vote nor talk to each other: each reports what its own replica knows.
@@ -23,17 +22,12 @@ use crate::net::admission::Admission;
 use parking_lot::Mutex;
 use skink_engine::command::Publish;
 use skink_engine::position::Instance;
-use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::sync::Notify;
 
-/// Interval at which the replica's status is checked for changes. It equals the replica's tick.
-const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of checks after a change of master during which other sentinels may still name the old one: half a
 /// second. It counts checks instead of time, so that it excludes a pause of the process, while connections queue up.
 const SETTLING_CHECKS: u32 = 50;
@@ -42,7 +36,6 @@ const LIMITS: Limits = Limits { subscriptions: 128, name_len: 128, queue_bytes: 
 /// The limits on a port that needs no password. Unauthenticated clients could exhaust a shared budget, so there is
 /// none. One connection's subscriptions take at most about 25 KiB, which is less than its input buffer.
 const OPEN_LIMITS: Limits = Limits { subscriptions: 16, name_len: 48, queue_bytes: 32 << 10, total_bytes: usize::MAX };
-const CUT_OFF: &str = "this replica is cut off from the cluster";
 
 /// What subscribers have been told.
 #[derive(Default)]
@@ -67,13 +60,8 @@ pub(crate) struct Sentinel {
     pub(crate) clients: Arc<Clients>,
     registry: Arc<Mutex<Registry>>,
     announced: Mutex<Announced>,
-    /// Whether the replica was cut off at the last check.
-    was_cut_off: AtomicBool,
-    /// Whether, at the last check, the disk was full and another replica accepted writes.
-    was_full_alone: AtomicBool,
     /// Whether this replica has followed a master for so long that no sentinel names it instead.
     has_settled: AtomicBool,
-    outage: Notify,
 }
 
 impl Sentinel {
@@ -86,10 +74,7 @@ impl Sentinel {
             clients: Arc::default(),
             registry: Registry::shared(if config.auth == SentinelAuth::Optional { OPEN_LIMITS } else { LIMITS }),
             announced: Mutex::default(),
-            was_cut_off: AtomicBool::new(false),
-            was_full_alone: AtomicBool::new(false),
             has_settled: AtomicBool::new(false),
-            outage: Notify::new(),
         }
     }
 
@@ -98,55 +83,32 @@ impl Sentinel {
         Subscriptions::new(Arc::clone(&self.registry), id)
     }
 
-    /// Returns whether clients must use another replica. While the replica works, this costs one atomic load.
-    pub(crate) fn is_cut_off(&self, replica: &Replica) -> bool {
-        self.was_cut_off.load(Ordering::Relaxed) && Topology::of(replica).is_cut_off()
-    }
-
-    /// Returns whether this replica's disk is full while the master accepts writes.
-    pub(crate) fn is_full_alone(&self) -> bool {
-        self.was_full_alone.load(Ordering::Relaxed)
-    }
-
     /// Returns the master's address if this server should report the role of a replica. While that is uncertain, it
     /// reports the role of a master, because a client that rejects its master fails a write.
     pub(crate) fn followed_master(&self, replica: &Replica) -> Option<Endpoint> {
         self.has_settled.load(Ordering::Relaxed).then(|| Topology::of(replica).followed_master().cloned())?
     }
 
-    /// Completes when the replica is next cut off.
-    pub(crate) async fn next_outage(&self) {
-        self.outage.notified().await;
-    }
-
-    /// Publishes changes of the master, and dismisses `data_clients` when the replica is cut off. Runs until the event
-    /// loop ends.
-    pub(crate) async fn watch(&self, replica: &Replica, data_clients: &Clients) {
-        let (mut since_master, mut since_doubt) = (u32::MAX, 0_u32);
-        loop {
-            let topology = Topology::of(replica);
+    /// Returns the function to call with each check of the topology. It publishes changes of the master, and tells
+    /// `data_clients` whether they are the master's.
+    pub(crate) fn observer<'a>(&'a self, data_clients: &'a Clients) -> impl FnMut(&Topology) + 'a {
+        let (mut since_master, mut since_doubt, mut was_cut_off) = (u32::MAX, 0_u32, false);
+        move |topology| {
             since_master = if topology.is_master() { 0 } else { since_master.saturating_add(1) };
             since_doubt = if topology.followed_master().is_none() { 0 } else { since_doubt.saturating_add(1) };
             data_clients.set_master(since_master < SETTLING_CHECKS);
             self.has_settled.store(since_doubt >= SETTLING_CHECKS, Ordering::Relaxed);
-            self.was_full_alone.store(topology.is_full_alone(), Ordering::Relaxed);
             let is_cut_off = topology.is_cut_off();
-            if self.was_cut_off.swap(is_cut_off, Ordering::Relaxed) != is_cut_off {
-                if let Some(Endpoint { host, port }) = &self.announced.lock().master {
-                    let channel = if is_cut_off { "+sdown" } else { "-sdown" };
-                    self.publish(channel, format!("master {} {host} {port}", self.name));
-                }
-                if is_cut_off {
-                    tracing::warn!("{CUT_OFF}: closing client connections, so that clients use another replica");
-                    self.outage.notify_waiters();
-                    data_clients.dismiss_all();
-                }
+            if std::mem::replace(&mut was_cut_off, is_cut_off) != is_cut_off
+                && let Some(Endpoint { host, port }) = &self.announced.lock().master
+            {
+                let channel = if is_cut_off { "+sdown" } else { "-sdown" };
+                self.publish(channel, format!("master {} {host} {port}", self.name));
             }
             // Clients reconnect on every switch, so the stand-in of an election is not announced.
             if !topology.is_electing() {
-                self.announce_master(&topology);
+                self.announce_master(topology);
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -194,14 +156,4 @@ impl Sentinel {
         let event = Publish { channel: channel.into(), message: message.into(), is_sharded: false };
         self.registry.lock().publish(Instance::MAX, event);
     }
-}
-
-/// Returns the error for a request that a replica does not execute because it is cut off.
-pub(crate) fn cut_off_refusal() -> Refusal {
-    Refusal::NoMajority(format!("{CUT_OFF}; the request was not executed: use another replica"))
-}
-
-/// Returns the error for a write that was in flight when the replica was cut off.
-pub(crate) fn cut_off_uncertainty() -> WriteError {
-    WriteError::Uncertain(CUT_OFF.into())
 }

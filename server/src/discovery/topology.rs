@@ -2,6 +2,7 @@
 
 use skink_engine::command::ClusterVersion;
 use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus, Role};
+use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
 use skink_replication::types::alarm::Alarm;
@@ -63,6 +64,39 @@ impl Topology {
         addresses.filter(move |address| master.is_some_and(|master| master != *address))
     }
 
+    /// Returns the replicas to name to Redis Cluster clients: the master, and then the others that serve. There are
+    /// none without a master. A standalone server always names itself.
+    pub(crate) fn serving(&self) -> Vec<(ReplicaId, &Endpoint)> {
+        let is_standalone = self.status.own().is_some_and(|own| own.role == Role::Single);
+        let master = if is_standalone { self.own_address() } else { self.master() };
+        let mut serving = Vec::from_iter(self.members().filter_map(|member| {
+            let address = &self.status.addresses.get(&member.replica)?.client;
+            let serves = matches!(member.condition, Condition::Serving | Condition::CatchingUp);
+            (address == master? || serves).then_some((member.replica, address))
+        }));
+        serving.sort_by_key(|(_, address)| Some(*address) != master);
+        serving
+    }
+
+    /// Returns the client address of the other member that is most likely to serve. For a replica that is cut off, that
+    /// is one which it cannot reach, because the others are probably cut off with it.
+    pub(crate) fn alternative(&self) -> Option<&Endpoint> {
+        let others = self.members().filter(|member| member.replica != self.status.own);
+        let others = others.filter_map(|it| Some((!is_reachable(it), &self.status.addresses.get(&it.replica)?.client)));
+        let guess = || others.max_by_key(|(is_unreachable, _)| *is_unreachable).map(|(_, address)| address);
+        self.master().filter(|master| !self.is_own(master)).or_else(guess)
+    }
+
+    /// Returns this replica's number.
+    pub(crate) fn own(&self) -> ReplicaId {
+        self.status.own
+    }
+
+    /// Returns this replica's advertised client address.
+    pub(crate) fn own_address(&self) -> Option<&Endpoint> {
+        self.status.addresses.get(&self.status.own).map(|own| &own.client)
+    }
+
     /// Returns whether this replica is the master.
     pub(crate) fn is_master(&self) -> bool {
         self.master().is_some_and(|master| self.is_own(master))
@@ -75,7 +109,7 @@ impl Topology {
     }
 
     fn is_own(&self, address: &Endpoint) -> bool {
-        self.status.addresses.get(&self.status.own).is_some_and(|own| own.client == *address)
+        self.own_address() == Some(address)
     }
 
     /// Returns whether the replica with this client address is a reachable member.
@@ -168,9 +202,8 @@ fn is_reachable(replica: &ReplicaStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterStatus, ClusterVersion, Condition, Endpoint, ReplicaStatus, Role, Topology};
+    use super::{ClusterStatus, ClusterVersion, Condition, Endpoint, ReplicaId, ReplicaStatus, Role, Topology};
     use skink_engine::position::Instance;
-    use skink_replication::paxos::ReplicaId;
     use skink_replication::types::address::Advertised;
 
     /// The view of replica 1. Each replica's port is its number.
@@ -249,6 +282,24 @@ mod tests {
             assert_eq!(view(topology(leader, conditions)), expected, "leader {leader}, {conditions:?}");
         }
         assert_eq!(view(Topology { version: ClusterVersion::V7, ..topology(2, [Serving; 3]) }), (vec![], None));
+    }
+
+    #[test]
+    fn cluster_clients_get_the_members_that_serve() {
+        use Condition::{CatchingUp, DiskFull, NoMajority, Serving, Stopped, Unreachable};
+        // The leader and the conditions; then the members that serve, and the alternative to replica 1.
+        let cases = [
+            (2, [Serving, Serving, CatchingUp], (vec![2, 1, 3], 2)),
+            (1, [Stopped, Serving, Serving], (vec![3, 2], 3)),
+            (1, [DiskFull, Serving, Unreachable], (vec![2], 2)),
+            (2, [DiskFull, DiskFull, DiskFull], (vec![2], 2)),
+            (2, [NoMajority, Unreachable, NoMajority], (vec![], 2)),
+        ];
+        for (leader, conditions, expected) in cases {
+            let topology = topology(leader, conditions);
+            let serving: Vec<_> = topology.serving().iter().map(|(_, address)| address.port).collect();
+            assert_eq!((serving, topology.alternative().unwrap().port), expected, "leader {leader}, {conditions:?}");
+        }
     }
 
     #[test]

@@ -120,7 +120,7 @@ impl Tls {
         self.loaded.get().not_after
     }
 
-    /// Logs a warning if a client that a sentinel sends to `address` would reject the certificate.
+    /// Logs a warning if a client that is sent to `address` would reject the certificate.
     pub(crate) fn warn_unless_valid_for(&self, address: &Endpoint) {
         let (loaded, host) = (self.loaded.get(), address.host.as_str());
         // A wildcard stands for the address that the client already uses.
@@ -129,7 +129,7 @@ impl Tls {
             && !ServerName::try_from(host).is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
         {
             tracing::warn!(
-                "sentinels send clients to {address}, but the TLS certificate is not valid for {host}: add that host \
+                "clients are sent to {address}, but the TLS certificate is not valid for {host}: add that host \
                  to the certificate, or advertise another"
             );
         }
@@ -158,12 +158,19 @@ fn read_pem<'f>(files: &'f mut FileContents, path: &Path) -> Result<&'f [u8], pe
 }
 
 /// Reads all certificates in a file, of which there must be at least one.
-fn read_certificates(files: &mut FileContents, path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+pub(super) fn read_certificates(
+    files: &mut FileContents,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
     let found: Vec<_> = CertificateDer::pem_slice_iter(read_pem(files, path)?).collect::<Result<_, _>>()?;
     if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) }
 }
 
-fn unreadable(what: &'static str, flag: &'static str, path: &Path) -> impl FnOnce(pem::Error) -> CertificateError {
+pub(super) fn unreadable(
+    what: &'static str,
+    flag: &'static str,
+    path: &Path,
+) -> impl FnOnce(pem::Error) -> CertificateError {
     move |source| CertificateError::Unreadable { what, flag, path: path.into(), source }
 }
 

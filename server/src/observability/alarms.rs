@@ -1,5 +1,5 @@
-//! The alarms that the server detects itself (connection limit, users, certificates, low disk space), and the rows of
-//! `SHOW ALARMS`.
+//! The alarms that the server detects itself (connection limit, users, certificates, low disk space, overlapping shards),
+//! and the rows of `SHOW ALARMS`.
 
 use crate::activity::trouble::Counts;
 use crate::context::ServerContext;
@@ -47,6 +47,7 @@ pub(crate) async fn watch(server: Arc<ServerContext>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         check_certificate(alarms, server.certificate_expiry(), now);
         alarms.update(Alarm::LowDisk, low_disk(&server));
+        alarms.update(Alarm::ShardOverlap, server.shards.as_ref().and_then(|shards| shards.overlap()));
         server.update_history();
         let (memory, _) = super::process::resident_memory();
         server.samples.lock().record_memory(memory);

@@ -1,5 +1,6 @@
 //! Introspection commands: `INFO`, `CONFIG GET`, `SHOW` and `EXPLAIN`.
 
+mod cluster;
 mod recovery;
 mod replication;
 mod requests;
@@ -94,7 +95,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("skink_version", SKINK_VERSION.to_string()),
                 ("cluster_version", engine.decided_version().to_string()),
                 ("max_cluster_version", ClusterVersion::NEWEST.to_string()),
-                ("redis_mode", "standalone".to_string()),
+                ("redis_mode", server.mode().to_string()),
                 ("os", process::operating_system()),
                 ("multiplexing_api", "epoll".to_string()),
                 ("arch_bits", usize::BITS.to_string()),
@@ -229,13 +230,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
         ("Commandstats", Vec::new()),
         ("Errorstats", Vec::new()),
         ("Retention", restorable::info(replica)),
-        (
-            "Cluster",
-            [("cluster_enabled", "0".to_string())]
-                .into_iter()
-                .chain(server.slot_check.iter().flat_map(|check| check.info()))
-                .collect(),
-        ),
+        ("Cluster", cluster::info(server)),
     ];
     all.push(("Keyspace", keyspace(store)));
     all
@@ -371,6 +366,7 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("workers", config.replica.workers.to_string()),
     ];
     all.extend(reconfigure::settings(server));
+    all.extend(cluster::settings(config));
     let status = server.replica.status();
     let (advertised, sentinel) = (status.addresses.get(&status.own), server.sentinel.as_ref());
     all.extend([

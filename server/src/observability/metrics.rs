@@ -42,7 +42,7 @@ impl fmt::Debug for ServerCollector {
 impl Collector for ServerCollector {
     fn encode(&self, encoder: DescriptorEncoder) -> fmt::Result {
         let mut page = Page(encoder);
-        [health, repairs, clients, requests, deliveries, cluster, work, state, resources]
+        [health, repairs, clients, requests, deliveries, cluster, shards, work, state, resources]
             .iter()
             .try_for_each(|part| part(&mut page, &self.0))
     }
@@ -111,6 +111,14 @@ fn repairs(page: &mut Page, server: &ServerContext) -> fmt::Result {
     // The encoder does not escape labels.
     let file = last.0.replace(|c: char| !c.is_ascii_graphic() || "\"\\".contains(c), "_");
     page.family(("skink_last_repair_timestamp_seconds", MetricType::Gauge, "file"), help, [(file, last.1)])
+}
+
+fn shards(page: &mut Page, server: &ServerContext) -> fmt::Result {
+    let Some(problems) = server.shards.as_ref().map(|shards| shards.problems()) else { return Ok(()) };
+    let help = "1 while the shard map cannot be reloaded, or names a shard that has been split.";
+    page.gauge("skink_shard_map_stale", help, u32::from(problems.map.is_some()))?;
+    let polls = problems.polls.iter().map(|(name, error)| (name, u64::from(error.is_some())));
+    page.family(("skink_shard_unreachable", MetricType::Gauge, "shard"), "1 while polling this shard fails.", polls)
 }
 
 fn clients(page: &mut Page, server: &ServerContext) -> fmt::Result {

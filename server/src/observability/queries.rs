@@ -7,11 +7,19 @@ use crate::redis::{ServerQuery, command_info};
 use crate::resp::Frame;
 use crate::util::parse_hex;
 use skink_replication::runtime::Replica;
+use std::net::IpAddr;
 use std::time::UNIX_EPOCH;
 
-/// Returns the reply to a query.
-pub(crate) fn answer(server: &ServerContext, query: ServerQuery) -> Frame {
+/// The reply to every subcommand of `CLUSTER` without the Redis Cluster protocol. Client libraries recognize it.
+pub(crate) const CLUSTER_DISABLED: &str = "ERR This instance has cluster support disabled";
+
+/// Returns the reply to a query. `local_ip` is the address at which the client reached this machine, if that is known.
+pub(crate) fn answer(server: &ServerContext, query: ServerQuery, local_ip: Option<IpAddr>) -> Frame {
     match query {
+        ServerQuery::Cluster(query) if let Some(shards) = &server.shards => shards.answer(query, local_ip),
+        ServerQuery::KeySlot(slot) if server.shards.is_some() => Frame::Integer(slot.get().into()),
+        ServerQuery::Cluster(_) | ServerQuery::KeySlot(_) => Frame::error(CLUSTER_DISABLED),
+        ServerQuery::Help(spec) if spec.name == "cluster" && server.shards.is_none() => Frame::error(CLUSTER_DISABLED),
         ServerQuery::Constant(_) | ServerQuery::Ping(_) => query.constant_reply().expect("the reply is constant"),
         ServerQuery::Time => info::time(server),
         ServerQuery::Info(sections) => Frame::bulk(info::info(server, &sections)),

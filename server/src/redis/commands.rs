@@ -23,6 +23,7 @@ pub(super) mod acl;
 mod administration;
 mod backup;
 pub(super) mod clients;
+pub(super) mod cluster;
 mod connection;
 mod membership;
 pub(super) mod pubsub;
@@ -52,6 +53,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     administration::COMMANDS,
     backup::COMMANDS,
     membership::COMMANDS,
+    cluster::COMMANDS,
     acl::COMMANDS,
 ];
 

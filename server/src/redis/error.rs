@@ -25,12 +25,14 @@ pub enum RequestError {
         command: String,
     },
     /// A command or subcommand that Redis has and Skink lacks. Libraries detect that by the start of Redis's error.
-    #[error("ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; {}", names::advice(name))]
+    #[error("ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; {advice}")]
     Unsupported {
         /// `command` or `subcommand`.
         kind: &'static str,
         /// The name that was sent.
         name: String,
+        /// What to do instead.
+        advice: &'static str,
     },
     /// Too few arguments, too many, or not in pairs.
     #[error("ERR wrong number of arguments for '{0}' command")]
@@ -74,7 +76,7 @@ impl RequestError {
     pub(super) fn unknown_command(arguments: &Arguments) -> RequestError {
         let name = arguments.first().map_or_else(String::new, |name| quote(name));
         if !name.contains('|') && names::is_built_in(&name.to_ascii_lowercase()) {
-            return RequestError::Unsupported { kind: "command", name };
+            return RequestError::Unsupported { kind: "command", advice: names::advice(&name), name };
         }
         let mut quoted = String::new();
         for argument in arguments.iter().skip(1) {
@@ -91,7 +93,7 @@ impl RequestError {
     pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> RequestError {
         let name = quote(name);
         match names::is_built_in(&format!("{command}|{}", name.to_ascii_lowercase())) {
-            true => RequestError::Unsupported { kind: "subcommand", name },
+            true => RequestError::Unsupported { kind: "subcommand", name, advice: names::advice(command) },
             false => RequestError::UnknownSubcommand { subcommand: name, command: command.to_ascii_uppercase() },
         }
     }

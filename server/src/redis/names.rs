@@ -61,7 +61,7 @@ pub(super) fn is_built_in(name: &str) -> bool {
     }
 }
 
-/// Says what to do instead of a Redis command that Skink lacks.
+/// Says what to do instead of a Redis command that Skink lacks, or lacks a subcommand of.
 pub(super) fn advice(name: &str) -> &'static str {
     match name.to_ascii_lowercase().as_str() {
         "sync" | "psync" | "bgrewriteaof" => redis_files::EXPORT_ADVICE,
@@ -70,6 +70,10 @@ pub(super) fn advice(name: &str) -> &'static str {
              export --format resp | redis-cli --pipe`"
         }
         "function" | "fcall" | "fcall_ro" => "run Lua code with EVAL, or with SCRIPT LOAD and EVALSHA",
+        "cluster" => {
+            "see CLUSTER HELP. Slots are fixed until `skink split`, shards find each other through --shard-map, and \
+             replicas elect their leader and change with REPLICA ADD and REPLICA REMOVE"
+        }
         _ => "see COMMAND LIST, or docs/reference/differences.md",
     }
 }

@@ -1,10 +1,11 @@
 //! Parsed client requests.
 
 use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
-use super::{AclRequest, ClientFilter, CommandSpec, PubSubRequest, ScriptRequest, Shape};
+use super::{AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::{Command, SplitId, SplitStep};
+use skink_engine::key::slot::Slot;
 use skink_engine::key::{SegmentId, Space};
 use skink_replication::paxos::MembershipChange;
 use std::fmt;
@@ -157,6 +158,10 @@ pub enum ServerQuery {
     SlowLogLen,
     /// `SCRIPT SHOW` with a digest in hexadecimal.
     ScriptShow(Bytes),
+    /// A subcommand of `CLUSTER` about the shards.
+    Cluster(ClusterQuery),
+    /// `CLUSTER KEYSLOT` of a key in this slot.
+    KeySlot(Slot),
 }
 
 /// A request that acts on the server or waits for it, and leaves the connection unchanged.

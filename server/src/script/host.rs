@@ -184,7 +184,7 @@ impl ScriptHost<'_, '_> {
                 Frame::OK
             }
             ConnectionRequest::Local(LocalRequest::Query(query)) => {
-                queries::answer(&*self.execution.environment.server()?, query)
+                queries::answer(&*self.execution.environment.server()?, query, None)
             }
             ConnectionRequest::Local(LocalRequest::PubSub(PubSubRequest::Ask(question))) => self.survey(question)?,
             ConnectionRequest::Admin(AdminRequest::Wait { .. }) => {

@@ -9,7 +9,8 @@ use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIM
 use crate::connection::drain::Stage;
 use crate::connection::{Connection, SentinelConnection, ThreadContext, deliveries};
 use crate::context::ServerContext;
-use crate::discovery::sentinel::{Sentinel, cut_off_refusal, cut_off_uncertainty};
+use crate::discovery::failover::{Failover, cut_off_refusal, cut_off_uncertainty};
+use crate::discovery::sentinel::Sentinel;
 use crate::net::admission::Slot;
 use crate::net::socket::{Admits, Socket};
 use crate::observability::alarms;
@@ -67,10 +68,14 @@ pub fn run(
                     check.watch_channels(&shared.broker).await;
                 }
             });
+            if let Some(shards) = server.shards.clone() {
+                tokio::task::spawn_local(shards.watch());
+            }
             // A standalone server is always the master.
-            if let Some(sentinel) = server.sentinel.clone().filter(|_| server.replica.is_clustered()) {
-                let shared = Arc::clone(&server);
-                tokio::task::spawn_local(async move { sentinel.watch(&shared.replica, &shared.clients).await });
+            if let Some(failover) = server.failover.clone().filter(|_| server.replica.is_clustered()) {
+                tokio::task::spawn_local(watch_topology(failover, Arc::clone(&server)));
+            }
+            if server.sentinel.is_some() && server.replica.is_clustered() {
                 let shared = Arc::clone(&server);
                 tokio::task::spawn_local(async move { shared.master_clients().follow_subscriptions().await });
             }
@@ -80,8 +85,8 @@ pub fn run(
         let (proxy, outcomes) =
             Proxy::new(proxy, proxies, Arc::clone(&server.replica), request_clock.clone(), Arc::clone(&counters));
         tokio::task::spawn_local(Rc::clone(&proxy).run(outcomes));
-        if let Some(sentinel) = server.sentinel.clone() {
-            tokio::task::spawn_local(fail_requests_when_cut_off(sentinel, Rc::clone(&proxy)));
+        if let Some(failover) = server.failover.clone() {
+            tokio::task::spawn_local(fail_requests_when_cut_off(failover, Rc::clone(&proxy)));
         }
         let context = Rc::new(ThreadContext::new(server, request_clock, proxy, counters, proxies));
         let confirmations = tokio::task::spawn_local(deliveries::confirm(Rc::clone(&context)));
@@ -119,10 +124,19 @@ pub fn run(
     runtime.shutdown_timeout(BLOCKING_TASKS_TIMEOUT);
 }
 
+/// Tells clients when they should use another replica.
+async fn watch_topology(failover: Arc<Failover>, server: Arc<ServerContext>) {
+    let ServerContext { replica, clients, sentinel, .. } = server.as_ref();
+    match sentinel {
+        Some(sentinel) => failover.watch(replica, clients, sentinel.observer(clients)).await,
+        None => failover.watch(replica, clients, |_| {}).await,
+    }
+}
+
 /// Answers requests in flight as soon as the replica is cut off, so that their clients need not wait for a timeout.
-async fn fail_requests_when_cut_off(sentinel: Arc<Sentinel>, proxy: Rc<Proxy>) {
+async fn fail_requests_when_cut_off(failover: Arc<Failover>, proxy: Rc<Proxy>) {
     loop {
-        sentinel.next_outage().await;
+        failover.next_outage().await;
         proxy.fail_all(&cut_off_uncertainty(), &cut_off_refusal());
     }
 }

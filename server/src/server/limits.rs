@@ -1,8 +1,8 @@
 //! Limits of the process on open files and memory, checked at the start. The engine checks those on mappings and file
 //! sizes.
 
-use crate::config::ServerConfig;
 use crate::config::sizes::MEMORY_PER_IO_THREAD;
+use crate::config::{MAX_SHARDS, ServerConfig};
 use crate::net::admission;
 use crate::observability::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -18,6 +18,8 @@ const DESCRIPTORS_PER_IO_THREAD: u64 = 4;
 /// The peer port's: unauthenticated connections (64), discoveries (32), three connections with each of 14 peers, event
 /// loops.
 const CLUSTER_DESCRIPTORS: u64 = 152;
+/// One connection with each other shard.
+const SHARD_DESCRIPTORS: u64 = MAX_SHARDS as u64;
 /// The fewest client connections that a server starts with.
 const MIN_CONNECTIONS: u64 = 8;
 
@@ -53,7 +55,8 @@ fn reserved_descriptors(config: &ServerConfig, segments: usize) -> u64 {
     let cluster = if config.replica.cluster.is_some() { CLUSTER_DESCRIPTORS } else { 0 };
     let io_threads = DESCRIPTORS_PER_IO_THREAD * config.effective_io_threads() as u64;
     let closing = ports(config) * admission::MAX_CLOSING as u64;
-    BASE_DESCRIPTORS + cluster + io_threads + closing + (segments + http::MAX_CONNECTIONS) as u64
+    let shards = if config.sharding.as_ref().is_some_and(|it| it.map().is_some()) { SHARD_DESCRIPTORS } else { 0 };
+    BASE_DESCRIPTORS + cluster + shards + io_threads + closing + (segments + http::MAX_CONNECTIONS) as u64
 }
 
 /// The number of ports that clients connect to. Each has the whole connection limit.

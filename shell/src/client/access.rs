@@ -3,12 +3,11 @@
 use super::servers::Endpoint;
 use crate::client::secret::{self, SecretError};
 use clap::Args;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use skink_engine::key::Space;
+use skink_server::Trusted;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -124,10 +123,9 @@ fn trust(arguments: &AccessArguments) -> Result<ClientConfig, AccessError> {
     if named.is_empty() {
         authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
-    let provider = skink_server::cryptography();
-    let authorities = WebPkiServerVerifier::builder_with_provider(Arc::new(authorities), Arc::clone(&provider)).build();
-    let trusted = Trusted { named, authorities: authorities.map_err(|error| wrong(&error))? };
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let trusted = Trusted::new(named, authorities).map_err(|error| wrong(&error))?;
+    let builder =
+        ClientConfig::builder_with_provider(skink_server::cryptography()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| wrong(&error))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(trusted));
     let Some(certificate) = &arguments.tls_cert else { return Ok(builder.with_no_client_auth()) };
@@ -143,52 +141,6 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Access
     match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, pem::Error>>) {
         Ok(certificates) if certificates.is_empty() => Err(wrong("the file contains no certificate".into())),
         read => read.map_err(|error| wrong(error.to_string())),
-    }
-}
-
-/// Accepts the listed certificates themselves, and any certificate that they signed. The exact match is needed because
-/// `openssl req -x509` marks self-signed certificates as CAs, which WebPKI rejects as server certificates.
-#[derive(Debug)]
-struct Trusted {
-    named: Vec<CertificateDer<'static>>,
-    authorities: Arc<WebPkiServerVerifier>,
-}
-
-impl ServerCertVerifier for Trusted {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.named.contains(certificate) {
-            return Ok(ServerCertVerified::assertion());
-        }
-        self.authorities.verify_server_cert(certificate, between, name, ocsp, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.authorities.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.authorities.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authorities.supported_verify_schemes()
     }
 }
 

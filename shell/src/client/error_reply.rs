@@ -107,7 +107,7 @@ mod tests {
         for error in [
             RequestError::UnknownCommand { name: "x".into(), arguments: String::new() },
             RequestError::UnknownSubcommand { subcommand: "x".into(), command: "BACKUP".into() },
-            RequestError::Unsupported { kind: "command", name: "x".into() },
+            RequestError::Unsupported { kind: "command", name: "x".into(), advice: "" },
         ] {
             assert_eq!(GenericError::of(&error.to_string()), Some(GenericError::UnknownCommand), "{error}");
         }

@@ -72,6 +72,18 @@ pub struct Settings {
     /// File that gives the slots and servers of all shards; reloaded when it changes
     #[arg(long, value_name = "FILE")]
     pub shard_map: Option<PathBuf>,
+    /// User as whom this server polls the other shards; it needs only CLUSTER MYSHARD [default: default]
+    #[arg(long, value_name = "NAME")]
+    pub shard_user: Option<String>,
+    /// File whose first line is the password for polling the other shards
+    #[arg(long, value_name = "FILE")]
+    pub shard_password_file: Option<PathBuf>,
+    /// Poll the other shards over TLS, and trust the CAs in this PEM file; required with --tls-cert and --shard-map
+    #[arg(long, value_name = "FILE")]
+    pub shard_ca: Option<PathBuf>,
+    /// PEM file of a client certificate and its key, for polling shards that have --tls-client-ca
+    #[arg(long, value_name = "FILE")]
+    pub shard_cert: Option<PathBuf>,
     /// File of users and their permissions, in Redis's ACL format; this or --password-file is required unless --listen
     /// is a loopback address
     #[arg(long, value_name = "FILE")]
@@ -288,6 +300,10 @@ impl Settings {
             redis_cluster,
             shard,
             shard_map,
+            shard_user,
+            shard_password_file,
+            shard_ca,
+            shard_cert,
             acl_file,
             password_file,
             tls_cert,
@@ -325,6 +341,10 @@ impl Settings {
             redis_cluster: redis_cluster.or(other.redis_cluster),
             shard: shard.or(other.shard),
             shard_map: shard_map.or(other.shard_map),
+            shard_user: shard_user.or(other.shard_user),
+            shard_password_file: shard_password_file.or(other.shard_password_file),
+            shard_ca: shard_ca.or(other.shard_ca),
+            shard_cert: shard_cert.or(other.shard_cert),
             acl_file: acl_file.or(other.acl_file),
             password_file: password_file.or(other.password_file),
             tls_cert: tls_cert.or(other.tls_cert),

@@ -20,7 +20,7 @@ use crate::connection::admin::audit;
 use crate::connection::pipeline::operation::Effect;
 use crate::connection::pipeline::{Admitted, Freshness, Pipeline, operation};
 use crate::connection::session::auth::Auth;
-use crate::discovery::sentinel::cut_off_refusal;
+use crate::discovery::failover::cut_off_refusal;
 use crate::proxy::errors::{check_clock, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
@@ -113,7 +113,7 @@ impl Router<'_> {
             return true;
         }
         // The request gets its usual reply, but the end of the connection makes the client ask the sentinels again.
-        if self.context.server.sentinel.as_ref().is_some_and(|sentinel| sentinel.is_full_alone()) {
+        if self.context.server.failover.as_ref().is_some_and(|failover| failover.is_full_alone()) {
             self.client.dismiss();
         }
         false

@@ -2,6 +2,7 @@
 
 use super::auth::Auth;
 use crate::connection::pipeline::input::Input;
+use crate::context::ServerContext;
 use crate::net::Port;
 use crate::observability::info;
 use crate::redis::{Hello, REDIS_VERSION};
@@ -21,7 +22,7 @@ pub(crate) fn check(hello: &Hello, auth: &mut Auth, input: &mut Input) -> Result
 }
 
 /// Returns the reply for the connection with this ID.
-pub(crate) fn reply(port: Port, version: ProtocolVersion, id: u64) -> Frame {
+pub(crate) fn reply(server: &ServerContext, port: Port, version: ProtocolVersion, id: u64) -> Frame {
     let mut fields = vec![
         ("server", Frame::bulk("redis")),
         ("version", Frame::bulk(REDIS_VERSION)),
@@ -29,7 +30,7 @@ pub(crate) fn reply(port: Port, version: ProtocolVersion, id: u64) -> Frame {
         ("id", Frame::Integer(id as i64)),
     ];
     match port {
-        Port::Data => fields.extend([("mode", Frame::bulk("standalone")), ("role", Frame::bulk(info::REDIS_ROLE))]),
+        Port::Data => fields.extend([("mode", Frame::bulk(server.mode())), ("role", Frame::bulk(info::REDIS_ROLE))]),
         Port::Sentinel => fields.push(("mode", Frame::bulk("sentinel"))),
     }
     fields.push(("modules", Frame::Array(Vec::new())));

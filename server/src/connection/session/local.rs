@@ -18,6 +18,7 @@ use crate::redis::{ClientAttribute, LocalRequest};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::key::Space;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Changes to a connection that have not taken effect yet.
@@ -49,6 +50,8 @@ impl Changes {
 pub(crate) struct Local<'a> {
     pub(crate) server: &'a ServerContext,
     pub(crate) client: &'a Arc<Client>,
+    /// The address at which the client reached this machine.
+    pub(crate) local_ip: Option<IpAddr>,
     pub(crate) session: &'a Session,
     pub(crate) auth: &'a mut Auth,
     pub(crate) subscriptions: &'a mut Subscriptions,
@@ -60,7 +63,7 @@ impl Local<'_> {
     pub(crate) fn answer(self, request: LocalRequest, changes: &mut Changes) -> Frame {
         use LocalRequest as R;
         match request {
-            R::Query(query) => queries::answer(self.server, query),
+            R::Query(query) => queries::answer(self.server, query, self.local_ip),
             R::Acl(request) => acl::reply(self.server, self.auth.user().expect("ACL requires a login"), request),
             R::PubSub(request) => {
                 self.prepared.expect("the request is prepared").answer(request, self.subscriptions, self.auth)

@@ -61,12 +61,6 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row(V0_2, "role", 1, ANY_TIME.and(Flags::FAST).and(Flags::SENTINEL).and(Flags::ANY_USER))
         .runs(LOCAL, "Returns the replication role.", |_| Ok(ServerQuery::Role.into()))
         .in_categories(&["admin", "fast", "dangerous"]),
-    row(V0_2, "cluster subcommand", -2, ADMIN)
-        .in_group("cluster")
-        .runs(AT_ONCE.in_scripts(), "Fails: Redis Cluster is not supported.", |_| {
-            Err(invalid("This instance has cluster support disabled"))
-        })
-        .in_categories(&["slow"]),
     row(V0_2, "wait replicas milliseconds", 3, Flags::NONE)
         .in_group("generic")
         .runs(AFTER_ALL.in_scripts(), "Waits until earlier writes are replicated.", wait)

@@ -16,6 +16,8 @@ pub enum Frame {
     Integer(i64),
     /// A binary-safe string.
     Bulk(Bytes),
+    /// Text for people: a verbatim string in RESP3.
+    Text(Bytes),
     /// A null value.
     Null,
     /// A null array.
@@ -65,6 +67,7 @@ impl Frame {
             Frame::Error(text) => writer.error(text),
             Frame::Integer(number) => writer.integer(*number),
             Frame::Bulk(bytes) => writer.bulk(bytes),
+            Frame::Text(text) => writer.verbatim(b"txt", text),
             Frame::Null => writer.null(),
             Frame::NullArray => writer.null_array(),
             Frame::Boolean(value) => writer.boolean(*value),

@@ -56,7 +56,7 @@ pub(super) fn input_len(frame: &Frame) -> usize {
     const PER_ELEMENT: usize = 4;
     let contents = match frame {
         Frame::Simple(text) | Frame::Error(text) => text.len(),
-        Frame::Bulk(bytes) => bytes.len(),
+        Frame::Bulk(bytes) | Frame::Text(bytes) => bytes.len(),
         Frame::Array(elements) | Frame::Set(elements) => elements.iter().map(input_len).sum(),
         Frame::Map(pairs) | Frame::PairMap(pairs) => {
             pairs.iter().map(|(key, value)| input_len(key) + input_len(value)).sum()
@@ -80,7 +80,7 @@ impl Converter<'_> {
             (Frame::Simple(text), _) => self.line("ok", text),
             (Frame::Error(text), _) => self.line("err", text),
             (Frame::Integer(number), _) => Ok(Either::Right(Value::Number(*number as f64))),
-            (Frame::Bulk(bytes), _) => string(self.lua, bytes),
+            (Frame::Bulk(bytes) | Frame::Text(bytes), _) => string(self.lua, bytes),
             (Frame::Null | Frame::NullArray, _) => Ok(self.null()),
             (Frame::Boolean(truth), Resp2) => Ok(Either::Right(Value::Number(f64::from(*truth)))),
             (Frame::Boolean(truth), Resp3) => Ok(Either::Right(Value::Boolean(*truth))),

@@ -12,7 +12,8 @@ use skink_replication::recovery::RecoveryMode;
 use skink_replication::runtime::ClusterOptions;
 use skink_replication::types::address::Endpoint;
 use skink_server::{
-    Certificate, InvalidPattern, PeerAddress, PeerCertificate, SentinelConfig, ServerConfig, Sharding, UserFile,
+    Certificate, InvalidPattern, PeerAddress, PeerCertificate, SentinelConfig, ServerConfig, ShardAccess, Sharding,
+    UserFile,
 };
 use std::fmt;
 use std::io;
@@ -115,9 +116,17 @@ pub enum SettingsError {
     /// A setting of the Sentinel port was given, but the port is not enabled.
     #[error("{0} needs --sentinel-listen")]
     NoSentinel(&'static str),
-    /// A shard was named, but no map.
-    #[error("--shard needs --shard-map")]
-    NoShardMap,
+    /// The first flag, which concerns shards, was given without the second.
+    #[error("{0} needs {1}")]
+    NoShardSetting(&'static str, &'static str),
+    /// Polls would carry their password in plain text, and remote shards would refuse them.
+    #[error(
+        "--shard-map with --tls-cert needs --shard-ca, the CAs of the other shards' certificates, to poll over TLS"
+    )]
+    NoShardCa,
+    /// A shard was told not to answer the protocol that it consists of.
+    #[error("a shard always answers the Redis Cluster protocol: remove --shard or --redis-cluster false")]
+    ShardWithoutProtocol,
     /// A map was given, but not this cluster's part in it.
     #[error(
         "--shard-map needs --shard with this cluster's name in the map, or --redis-cluster if it is not a shard yet"
@@ -160,8 +169,15 @@ pub enum Warning {
     },
     /// Passwords and data cross the network unencrypted.
     PlainText(SocketAddr),
-    /// Remote Sentinel clients would be sent to this loopback address.
+    /// Remote Sentinel or Redis Cluster clients would be sent to this loopback address.
     AdvertisesLoopback(String),
+    /// This server demands something of clients that its own polls lack. The other shards probably demand it too.
+    PollsLack {
+        /// What is demanded.
+        what: &'static str,
+        /// The flags that provide it.
+        flags: &'static str,
+    },
     /// Others are given an address that leads to its port only through NAT or a proxy.
     ListensElsewhere {
         /// The flag that gives the address.
@@ -200,8 +216,12 @@ impl fmt::Display for Warning {
             ),
             Warning::AdvertisesLoopback(address) => write!(
                 f,
-                "the Sentinel port accepts remote clients, but sends them to {address}, which only this machine can \
-                 reach: check --listen and --advertise"
+                "this server accepts remote clients, but sends them to {address}, which only this machine can reach: \
+                 check --listen and --advertise"
+            ),
+            Warning::PollsLack { what, flags } => write!(
+                f,
+                "if the other shards require {what} too, this server cannot learn their primaries: pass {flags}"
             ),
             Warning::ListensElsewhere { flag, address, listen } => write!(
                 f,
@@ -325,12 +345,20 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         None => None,
     };
     config.sharding = match (settings.shard, settings.shard_map) {
+        (Some(_), _) if settings.redis_cluster == Some(false) => return Err(SettingsError::ShardWithoutProtocol),
         (Some(name), Some(map)) => Some(Sharding::Shard { name, map }),
-        (Some(_), None) => return Err(SettingsError::NoShardMap),
+        (Some(_), None) => return Err(SettingsError::NoShardSetting("--shard", "--shard-map")),
         (None, map) if settings.redis_cluster == Some(true) => Some(Sharding::AllSlots { map }),
         (None, Some(_)) => return Err(SettingsError::NoShard),
         (None, None) => None,
     };
+    config.shard_access = ShardAccess {
+        user: settings.shard_user,
+        password_file: settings.shard_password_file,
+        ca: settings.shard_ca,
+        certificate: settings.shard_cert,
+    };
+    check_shard_access(&config, &mut warnings)?;
     let sentinel_listen = config.sentinel.as_ref().map(|sentinel| sentinel.listen);
     for remote in std::iter::once(listen).chain(sentinel_listen).filter(|address| !address.ip().is_loopback()) {
         if config.users.is_none() {
@@ -340,7 +368,8 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
             warnings.push(Warning::PlainText(remote));
         }
     }
-    if sentinel_listen.is_some_and(|address| !address.ip().is_loopback()) {
+    let cluster_listen = config.sharding.as_ref().map(|_| listen);
+    if sentinel_listen.into_iter().chain(cluster_listen).any(|address| !address.ip().is_loopback()) {
         let loopback = match &settings.advertise {
             Some(address) => address.is_loopback().then(|| address.to_string()),
             None => listen.ip().is_loopback().then(|| listen.to_string()),
@@ -363,8 +392,9 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         }
     }
     let certificates = config.certificate.iter().chain(config.peer_certificate.as_ref().map(|files| &files.own));
-    for path in config.users.iter().map(UserFile::path).chain(certificates.map(|certificate| certificate.key.as_path()))
-    {
+    let keys = certificates.map(|certificate| &certificate.key);
+    let secrets = keys.chain(&config.shard_access.password_file).chain(&config.shard_access.certificate);
+    for path in config.users.iter().map(UserFile::path).chain(secrets.map(PathBuf::as_path)) {
         if let Some(mode) = secret::open_mode(path) {
             warnings.push(Warning::OpenSecret { path: path.to_path_buf(), mode });
         }
@@ -386,6 +416,32 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         return Err(SettingsError::LoginWithoutPeerCertificate(flag));
     }
     Ok(Checked { config, log: settings.log, warnings })
+}
+
+/// Checks the login and TLS for polling other shards.
+fn check_shard_access(config: &ServerConfig, warnings: &mut Vec<Warning>) -> Result<(), SettingsError> {
+    let ShardAccess { user, password_file, ca, certificate } = &config.shard_access;
+    let has_map = config.sharding.as_ref().is_some_and(|sharding| sharding.map().is_some());
+    for (is_missing, flag, needed) in [
+        (user.is_some() && password_file.is_none(), "--shard-user", "--shard-password-file"),
+        (certificate.is_some() && ca.is_none(), "--shard-cert", "--shard-ca"),
+        (password_file.is_some() && !has_map, "--shard-password-file", "--shard-map"),
+        (ca.is_some() && !has_map, "--shard-ca", "--shard-map"),
+    ] {
+        if is_missing {
+            return Err(SettingsError::NoShardSetting(flag, needed));
+        }
+    }
+    if has_map && config.certificate.is_some() && ca.is_none() {
+        return Err(SettingsError::NoShardCa);
+    }
+    if has_map && config.users.is_some() && password_file.is_none() {
+        warnings.push(Warning::PollsLack { what: "a login", flags: "--shard-user and --shard-password-file" });
+    }
+    if has_map && config.client_ca.is_some() && certificate.is_none() {
+        warnings.push(Warning::PollsLack { what: "a client certificate", flags: "--shard-cert" });
+    }
+    Ok(())
 }
 
 fn advertised(flag: &'static str, address: Option<&PeerAddress>) -> Result<Option<Endpoint>, SettingsError> {

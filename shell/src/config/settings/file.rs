@@ -167,6 +167,13 @@ sentinel_listen = "0.0.0.0:27379"
 sentinel_name = "orders"
 sentinel_advertise = "a:27379"
 sentinel_auth = "optional"
+redis_cluster = true
+shard = "s"
+shard_map = "m"
+shard_user = "u"
+shard_password_file = "p"
+shard_ca = "a"
+shard_cert = "c"
 acl_file = "a"
 password_file = "p"
 tls_cert = "c"
@@ -235,7 +242,8 @@ request_timeout_ms = 250
                      --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
                      --advertise a:7379 --sentinel-listen 0.0.0.0:27379 --sentinel-name orders \
                      --sentinel-advertise a:27379 --sentinel-auth optional --redeliver a*,b --redeliver c \
-                     --script-timeout-ms 70 --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
+                     --redis-cluster --shard s --shard-map m --shard-user u --shard-password-file p \
+                     --shard-ca a --shard-cert c --script-timeout-ms 70 --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::config::settings::tests::flags(flags);
         assert_eq!(read_text(ALL), Ok(flags));
         assert_eq!(read_text(""), Ok(Settings::default()));

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The server's own error codes. Any other counts as `ERR`, because scripts can invent codes that hold secrets.
-const ERROR_CODES: &str = "ERR BUSYGROUP CLOCKAHEAD CLUSTERDOWN CONDITIONFAILED DAMAGED DISKFULL EXECABORT INVALIDOBJ \
-    KEYEXISTS NOAUTH NOGROUP NOPERM NOPROTO NOQUORUM NOSCRIPT NOTBUSY NOTFOUND SYNTAX TRYAGAIN UNBLOCKED UNCERTAIN \
-    WRONGPASS WRONGTYPE";
+const ERROR_CODES: &str = "ERR BUSYGROUP CLOCKAHEAD CLUSTERDOWN CONDITIONFAILED CROSSSLOT DAMAGED DISKFULL EXECABORT \
+    INVALIDOBJ KEYEXISTS MOVED NOAUTH NOGROUP NOPERM NOPROTO NOQUORUM NOSCRIPT NOTBUSY NOTFOUND SYNTAX TRYAGAIN \
+    UNBLOCKED UNCERTAIN WRONGPASS WRONGTYPE";
 
 /// The counters of one command.
 #[derive(Default)]
 pub(crate) struct CommandCounters {
-    /// Requests that passed the checks of arity and permissions.
+    /// Requests that passed the checks of arity, permissions and slots.
     pub(crate) calls: Counter,
     /// Their total time from dispatch to reply, in microseconds.
     pub(crate) us: Counter,

@@ -79,6 +79,8 @@ mod scripts;
 #[cfg(feature = "second-tier")]
 mod sentinel;
 #[cfg(feature = "second-tier")]
+mod shards;
+#[cfg(feature = "second-tier")]
 mod slow_disks;
 #[cfg(feature = "second-tier")]
 mod stalls;

@@ -1,0 +1,3 @@
+//! Shards, and the Redis Cluster protocol.
+
+mod checks;

@@ -1,0 +1,168 @@
+//! A shard serves a request completely or not at all. The keys `b` and `c` are in two slots of the low shard, 3300 and
+//! 7365, and `a` is in slot 15495 of the high one.
+
+mod valkey;
+
+use crate::SMALL;
+use skink_tests::cluster::REPLICAS;
+use skink_tests::shards::map_entry;
+use skink_tests::{Server, Shards, Watchdog, Wire};
+
+const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot";
+
+/// Sends a request whose arguments may have spaces, and checks how its reply starts.
+#[track_caller]
+fn expect(wire: &mut Wire, arguments: &[&str], expected: &str) {
+    let reply = wire.insist(&arguments.iter().map(|it| it.as_bytes()).collect::<Vec<_>>());
+    let reply = String::from_utf8_lossy(&reply);
+    assert!(reply.starts_with(expected), "{arguments:?}: {reply}, not {expected}");
+}
+
+#[test]
+fn statements_of_a_request_need_one_own_slot() {
+    let _watchdog = Watchdog::minutes(2, "statements_of_a_request_need_one_own_slot");
+    let shards = Shards::of_servers(SMALL);
+    let (mut wire, moved) = (shards.low.wire(), format!("-MOVED 15495 {}\r\n", shards.high.address()));
+    for (text, reply) in [
+        ("UPSERT 'a' = '1'", &*moved),
+        ("READ STALE 'a'", &moved),
+        ("EXPLAIN READ 'a'", &moved),
+        ("BEGIN; UPSERT 'a' = '1'; COMMIT", &moved),
+        ("READ 'b', 'c'", CROSSSLOT),
+        ("UPSERT 'b' = '1'; UPSERT 'a' = '1'", CROSSSLOT),
+        ("BEGIN; UPSERT 'b' = '1'; UPSERT 'c' = '1'; COMMIT", CROSSSLOT),
+        ("COUNT", ":0"),
+        ("UPSERT 'b' = '1'; UPSERT '{b}2' = '1'", "*2"),
+        ("BEGIN; UPSERT 'c' = '1'; UPSERT '{c}2' = '1'; COMMIT", "*2"),
+        ("COUNT", ":4"),
+        ("DELETE WHERE KEY >= 'a'", ":4"),
+    ] {
+        expect(&mut wire, &["STATEMENT", text], reply);
+    }
+    assert!(wire.say("INFO commandstats").contains("rejected_calls=7"));
+}
+
+#[test]
+fn refusals_keep_later_requests_from_doing_harm() {
+    let _watchdog = Watchdog::minutes(2, "refusals_keep_later_requests_from_doing_harm");
+    let shards = Shards::of_servers(SMALL);
+    let mut wire = shards.low.wire();
+    let (out_of_range, aborted) = ("-ERR DB index is out of range", "+QUEUED; -EXECABORT");
+    wire.exchange("SELECT 1; SET b 1; PING", &format!("{out_of_range}; -ERR this connection's last SELECT; +PONG"));
+    wire.exchange("SELECT 0; MULTI; SELECT 1; SET b 1; EXEC", &format!("+OK; +OK; {out_of_range}; {aborted}"));
+    wire.exchange("WATCH a; MULTI; SET b 1; EXEC", &format!("-MOVED; +OK; {aborted}"));
+    wire.exchange("MULTI; PUBLISH b m; SET b 1; EXEC", &format!("+OK; -ERR PUBLISH; {aborted}"));
+    assert!(wire.say("PUBLISH b m").contains("use SPUBLISH"));
+    wire.exchange("CLIENT REPLY OFF; SET a 1; MSET b 1 c 1; CLIENT REPLY ON; DBSIZE", "+OK; :0");
+    // A refused `EXEC` ends the transaction and its watches, and each refusal keeps its place among the replies.
+    wire.exchange("WATCH b; MULTI; SET b 1; SET c 1; EXEC", "+OK; +OK; +QUEUED; +QUEUED; -CROSSSLOT");
+    wire.exchange("INCR b; INCR a; MULTI; INCR b; EXEC; BLPOP a 0", ":1; -MOVED; +OK; +QUEUED; *1 :2; -MOVED");
+    let statistics = wire.say("INFO commandstats errorstats");
+    assert!(statistics.contains("errorstat_MOVED:count=4"), "{statistics}");
+    assert!(statistics.contains("cmdstat_blpop:calls=0,usec=0,usec_per_call=0.00,rejected_calls=1"), "{statistics}");
+    wire.exchange("SUBSCRIBE a; SSUBSCRIBE b", "*3 subscribe a :1; *3 ssubscribe b :1");
+    shards.low.wire().exchange("SPUBLISH b m", ":1");
+    wire.exchange("", "*3 smessage b m");
+}
+
+#[test]
+fn login_and_permissions_come_before_redirection() {
+    let _watchdog = Watchdog::minutes(2, "login_and_permissions_come_before_redirection");
+    let folder = tempfile::tempdir().unwrap();
+    let [map, users] = ["shards.toml", "users.acl"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+    let entry = |name, slots, port: u16| map_entry(name, slots, &[format!("127.0.0.1:{port}")]);
+    std::fs::write(&map, entry("low", "0-8191", 1) + &entry("high", "8192-16383", 2)).unwrap();
+    std::fs::write(&users, "user default off\nuser app on >a-long-secret-password ~{a}mine* +@all\n").unwrap();
+    let server = Server::start(&[SMALL, &["--shard", "low", "--shard-map", &map, "--acl-file", &users]].concat());
+    server.wire().exchange(
+        "GET; GET a; AUTH app a-long-secret-password; GET a; MGET a b; GET {a}mine",
+        "-ERR wrong number; -NOAUTH; +OK; -NOPERM; -NOPERM; -MOVED 15495 127.0.0.1:2",
+    );
+}
+
+#[test]
+fn script_that_leaves_its_slot_has_no_effect_at_any_replica() {
+    let _watchdog = Watchdog::minutes(3, "script_that_leaves_its_slot_has_no_effect_at_any_replica");
+    let shards = Shards::of_clusters(SMALL);
+    let crossed =
+        |key, slot| format!("-CROSSSLOT the script runs in slot 3300 and uses the key '{key}' in slot {slot}");
+    shards.low.leader();
+    for replica in REPLICAS {
+        let mut wire = shards.low.wire(replica);
+        for (call, reply) in [
+            ("'get', 'a'", &*crossed("a", 15495)),
+            ("'mset', 'b', 1, 'c', 1", &crossed("c", 7365)),
+            ("'exists', ''", &crossed("", 0)),
+            ("'spublish', 'c', 'm'", "-CROSSSLOT"),
+            ("'publish', 'b', 'm'", "-ERR PUBLISH"),
+            ("'select', 1", "-ERR DB index"),
+            ("'move', 'b', 1", "-ERR DB index"),
+            ("'sort', '{b}list', 'get', '*'", "-ERR GET option"),
+        ] {
+            let script = format!("redis.call('set', 'b', 1) pcall(redis.pcall, {call}) return 1");
+            expect(&mut wire, &["EVAL", &script, "0"], reply);
+        }
+        expect(&mut wire, &["EVAL", "redis.call('set', 'c', 1)", "1", "b"], &crossed("c", 7365));
+        expect(&mut wire, &["EVAL", "redis.call('dbsize') redis.pcall('set', 'a', 1)", "0"], "-MOVED 15495 ");
+        // The commands of a transaction decide the slot, even those after the script.
+        wire.exchange("MULTI; EVAL redis.call('set','c',1) 0; SET b 1; EXEC", "+OK; +QUEUED; +QUEUED; -CROSSSLOT");
+        expect(&mut wire, &["DBSIZE"], ":0");
+    }
+    // Each call in a pipeline has its own slot.
+    let mut wire = shards.low.wire(shards.low.follower());
+    let calls = ["b", "a", "c"].map(|key| format!("EVAL return(redis.call('incr','{key}')) 0")).join("; ");
+    wire.exchange(&format!("{calls}; INCR b"), ":1; -MOVED 15495; :1; :2");
+}
+
+#[test]
+fn shard_with_all_slots_accepts_publish() {
+    let _watchdog = Watchdog::minutes(2, "shard_with_all_slots_accepts_publish");
+    let folder = tempfile::tempdir().unwrap();
+    let map = folder.path().join("shards.toml");
+    std::fs::write(&map, map_entry("all", "0-16383", &["127.0.0.1:1".into()])).unwrap();
+    let server = Server::start(&[SMALL, &["--shard", "all", "--shard-map", map.to_str().unwrap()]].concat());
+    server.wire().exchange("PUBLISH a m; EVAL return(redis.call('publish','a','m')) 0; MGET a b", ":0; :0; -CROSSSLOT");
+}
+
+#[test]
+fn unsharded_cluster_counts_what_a_shard_would_refuse() {
+    let _watchdog = Watchdog::minutes(2, "unsharded_cluster_counts_what_a_shard_would_refuse");
+    let server = Server::start(&[SMALL, &["--redis-cluster"]].concat());
+    let counts = || ["cross_slot", "publish", "database"].map(|kind| server.info(&format!("would_refuse_{kind}")));
+    let mut wire = server.wire();
+    wire.exchange("SET a 1; MGET b {b}2; SPUBLISH a m; SELECT 0", "+OK; *2; :0; +OK");
+    assert_eq!(counts(), [0, 0, 0]);
+    wire.exchange("EVAL redis.call('incr','a')redis.call('incr','c') 1 b; GET a", "; 2");
+    assert_eq!(counts(), [1, 0, 0]);
+    // Each of these counts once.
+    wire.exchange("MULTI; MGET a b; EXEC; MULTI; GET a; GET b; EXEC", "+OK; +QUEUED; *1; +OK; +QUEUED; +QUEUED; *2");
+    wire.exchange("EVAL return(redis.call('mget','a','b')) 2 a b; SORT b BY w*", "*2; *0");
+    expect(&mut wire, &["STATEMENT", "READ 'a', 'b'"], "*2");
+    wire.exchange("PUBLISH a m; EVAL return(redis.call('publish','a','m')) 0", ":0; :0");
+    wire.exchange("MOVE a 1; SELECT 1; GET a", ":1; +OK; 2");
+    assert_eq!(counts(), [6, 2, 3]);
+    let log = server.log();
+    let lines: Vec<_> = log.lines().filter(|line| line.contains("a shard would refuse")).collect();
+    let client = format!("client={}", wire.stream().local_addr().unwrap());
+    assert!(lines[0].contains("command=incr in a script") && lines[0].contains(&client), "{log}");
+}
+
+#[test]
+fn replaced_cluster_redirects_requests_and_sharded_subscribers() {
+    let _watchdog = Watchdog::minutes(2, "replaced_cluster_redirects_requests_and_sharded_subscribers");
+    let folder = tempfile::tempdir().unwrap();
+    let map = folder.path().join("shards.toml");
+    std::fs::write(&map, map_entry("part", "0-16383", &["127.0.0.1:1".into()]) + "from_split = true\n").unwrap();
+    let server = Server::start(&[SMALL, &["--redis-cluster", "--shard-map", map.to_str().unwrap()]].concat());
+    let (mut wire, mut subscriber) = (server.wire(), server.wire());
+    subscriber.exchange("SSUBSCRIBE a b; SUBSCRIBE c", "*3 ssubscribe a; *3 ssubscribe b; *3 subscribe c");
+    wire.exchange("SPUBLISH a last; SHARD RETIRE 0000000000000001", ":1; +OK");
+    wire.exchange("MGET a b; SSUBSCRIBE a", "-CLUSTERDOWN; -CLUSTERDOWN");
+    // The split can still be cancelled.
+    subscriber.exchange("", "*3 smessage a last");
+    subscriber.exchange("PING", "*2 pong");
+    wire.exchange("SHARD REPLACE 0000000000000001", "+OK");
+    subscriber.exchange("", "*3 sunsubscribe a :1; *3 sunsubscribe b :0");
+    subscriber.exchange("SSUBSCRIBE b; PING", "-MOVED 3300 127.0.0.1:1; *2 pong");
+    wire.exchange("MGET a b; EVAL return(1) 1 b", "-MOVED 15495; -MOVED 3300");
+}

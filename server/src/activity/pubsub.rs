@@ -161,12 +161,8 @@ impl Broker {
         self.registry.lock().names(kind).len()
     }
 
-    /// Wakes all subscribers if the first name of a kind meets a condition.
-    pub(crate) fn wake_subscribers_if(&self, kind: SubscriptionKind, condition: impl FnOnce(&[u8]) -> bool) {
-        let first = self.registry.lock().names(kind).next().cloned();
-        if first.is_some_and(|name| condition(&name)) {
-            self.registry.lock().wake_all();
-        }
+    pub(crate) fn wake_subscribers(&self) {
+        self.registry.lock().wake_all();
     }
 
     /// Returns this replica's subscriptions, for a peer's [`Broker::set_remote`].

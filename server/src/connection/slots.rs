@@ -1,7 +1,6 @@
 //! Applies the [slot check](crate::discovery::slot_check) to a connection's requests.
 
 use super::Connection;
-use crate::discovery::shards::Redirect;
 use crate::discovery::slot_check::{Reach, Slots, Verdict, Violation};
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, InMulti, Request, RequestError};
 use crate::statement::Statement;
@@ -69,15 +68,12 @@ impl Connection {
         false
     }
 
-    /// Judges a request, and does the counting that its verdict calls for.
+    /// Judges a request, and counts it if it is only tolerated.
     fn judge(&self, command: &str, reach: Reach) -> Verdict {
         let Some(check) = &self.context.server.slot_check else { return Verdict::Accept };
         let verdict = check.judge(reach);
-        match verdict {
-            Verdict::Tolerate(violation) => check.count(violation, command, self.client.address()),
-            // A worker may drop the job that it could not record, so this failure makes unconfirmed jobs return.
-            Verdict::Redirect(Redirect::Down) => self.context.counters.refused.add(1),
-            _ => {}
+        if let Verdict::Tolerate(violation) = verdict {
+            check.count(violation, command, self.client.address());
         }
         verdict
     }

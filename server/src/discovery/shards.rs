@@ -113,6 +113,11 @@ impl Shards {
         if is_served { Ok(()) } else { Err(self.redirect(slot)) }
     }
 
+    /// Returns whether [`Shards::check`] is sure to accept all of this cluster's slots.
+    pub(crate) fn keeps_all_slots(&self) -> bool {
+        self.state() == ShardState::Active && !self.is_superseded.load(Ordering::Relaxed)
+    }
+
     /// Returns the answer to a request for a slot that this server does not serve.
     pub(crate) fn redirect(&self, slot: Slot) -> Redirect {
         let entries = self.entries.read();

@@ -248,16 +248,23 @@ impl SlotCheck {
         fields.map(|(name, tolerated)| (name, tolerated.count.load(Ordering::Relaxed).to_string()))
     }
 
-    /// Returns whether another cluster now serves a sharded channel. All of a cluster's slots move at once.
-    pub(crate) fn has_moved(&self, channel: &[u8]) -> bool {
-        matches!(self.shards.check(Slot::of(channel)), Err(Redirect::Moved(..)))
+    /// Returns those of a client's sharded channels that another cluster now serves.
+    pub(crate) fn moved<'a>(&self, channels: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
+        if self.shards.keeps_all_slots() {
+            return Vec::new();
+        }
+        let has_moved = |channel: &&Bytes| matches!(self.shards.check(Slot::of(channel)), Err(Redirect::Moved(..)));
+        channels.filter(has_moved).cloned().collect()
     }
 
-    /// Wakes the subscribers once their sharded channels have moved, so that they tell their clients. This never returns.
+    /// Wakes the subscribers while slots may be moving, so that they look for [moved](SlotCheck::moved) channels. This
+    /// never returns.
     pub(crate) async fn watch_channels(&self, broker: &Broker) {
         loop {
             tokio::time::sleep(CHANNEL_CHECK_INTERVAL).await;
-            broker.wake_subscribers_if(SubscriptionKind::Shard, |channel| self.has_moved(channel));
+            if !self.shards.keeps_all_slots() && broker.name_count(SubscriptionKind::Shard) > 0 {
+                broker.wake_subscribers();
+            }
         }
     }
 }

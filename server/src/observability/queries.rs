@@ -18,7 +18,8 @@ pub(crate) fn answer(server: &ServerContext, query: ServerQuery, local_ip: Optio
     match query {
         ServerQuery::Cluster(query) if let Some(shards) = &server.shards => shards.answer(query, local_ip),
         ServerQuery::KeySlot(slot) if server.shards.is_some() => Frame::Integer(slot.get().into()),
-        ServerQuery::Cluster(_) | ServerQuery::KeySlot(_) => Frame::error(CLUSTER_DISABLED),
+        ServerQuery::Asking if server.shards.is_some() => Frame::OK,
+        ServerQuery::Cluster(_) | ServerQuery::KeySlot(_) | ServerQuery::Asking => Frame::error(CLUSTER_DISABLED),
         ServerQuery::Help(spec) if spec.name == "cluster" && server.shards.is_none() => Frame::error(CLUSTER_DISABLED),
         ServerQuery::Constant(_) | ServerQuery::Ping(_) => query.constant_reply().expect("the reply is constant"),
         ServerQuery::Time => info::time(server),

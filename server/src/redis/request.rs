@@ -162,6 +162,8 @@ pub enum ServerQuery {
     Cluster(ClusterQuery),
     /// `CLUSTER KEYSLOT` of a key in this slot.
     KeySlot(Slot),
+    /// `ASKING`, which has no effect: no slot is ever half moved.
+    Asking,
 }
 
 /// A request that acts on the server or waits for it, and leaves the connection unchanged.

@@ -45,8 +45,8 @@ impl Subscriptions {
         Kind::ALL.into_iter().zip(&self.names).flat_map(|(kind, names)| names.iter().map(move |name| (kind, name)))
     }
 
-    pub(crate) fn first(&self, kind: Kind) -> Option<&Bytes> {
-        self.names[kind as usize].first()
+    pub(crate) fn names(&self, kind: Kind) -> impl Iterator<Item = &Bytes> {
+        self.names[kind as usize].iter()
     }
 
     /// Returns whether most commands are [refused](refusal): in RESP2, a client could not tell a reply from a message.

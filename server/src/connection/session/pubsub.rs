@@ -148,12 +148,11 @@ pub(crate) fn deliver(
         message.write(&mut output.writer());
     }
     // After the last message, an unrequested `sunsubscribe` makes libraries subscribe at the channel's new shard.
-    let has_moved = messages.is_empty()
-        && bytes > 0
-        && subscriptions.is_settled()
-        && slot_check.zip(subscriptions.first(SubscriptionKind::Shard)).is_some_and(|(check, it)| check.has_moved(it));
+    let slot_check = slot_check.filter(|_| messages.is_empty() && bytes > 0 && subscriptions.is_settled());
+    let moved = slot_check.map_or_else(Vec::new, |check| check.moved(subscriptions.names(SubscriptionKind::Shard)));
+    let has_moved = !moved.is_empty();
     if has_moved {
-        subscriptions.remove(SubscriptionKind::Shard, Vec::new()).write(&mut output.writer());
+        subscriptions.remove(SubscriptionKind::Shard, moved).write(&mut output.writer());
         subscriptions.commit();
     }
     output.update_charge();

@@ -5,7 +5,7 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::{invalid, quote};
 use crate::redis::request::{ClientAttribute, Credentials, Hello, Password, ReplyMode};
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT, Rules, WaitsFor};
-use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
+use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_5};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{ConnectionRequest, LocalRequest, RequestError, ServerQuery};
 use crate::resp::{Frame, ProtocolVersion, parse_integer};
@@ -58,6 +58,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         LOCAL.in_scripts(),
         "Accepted, but has no effect.",
         accept,
+    ),
+    row(V0_5, "asking", 1, Flags::FAST).in_group("cluster").runs(
+        LOCAL.in_scripts(),
+        "Accepted with --shard or --redis-cluster, but has no effect.",
+        |_| Ok(ServerQuery::Asking.into()),
     ),
     row(V0_2, "client", -2, ANY_TIME.and(Flags::SENTINEL)).container("Client connection commands.", CLIENT_SUBCOMMANDS),
 ];

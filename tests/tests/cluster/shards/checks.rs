@@ -4,7 +4,7 @@
 mod valkey;
 
 use crate::SMALL;
-use skink_tests::cluster::REPLICAS;
+use skink_tests::cluster::{Addresses, REPLICAS};
 use skink_tests::shards::map_entry;
 use skink_tests::{Server, Shards, Watchdog, Wire};
 
@@ -151,18 +151,24 @@ fn unsharded_cluster_counts_what_a_shard_would_refuse() {
 fn replaced_cluster_redirects_requests_and_sharded_subscribers() {
     let _watchdog = Watchdog::minutes(2, "replaced_cluster_redirects_requests_and_sharded_subscribers");
     let folder = tempfile::tempdir().unwrap();
-    let map = folder.path().join("shards.toml");
-    std::fs::write(&map, map_entry("part", "0-16383", &["127.0.0.1:1".into()]) + "from_split = true\n").unwrap();
-    let server = Server::start(&[SMALL, &["--redis-cluster", "--shard-map", map.to_str().unwrap()]].concat());
-    let (mut wire, mut subscriber) = (server.wire(), server.wire());
-    subscriber.exchange("SSUBSCRIBE a b; SUBSCRIBE c", "*3 ssubscribe a; *3 ssubscribe b; *3 subscribe c");
-    wire.exchange("SPUBLISH a last; SHARD RETIRE 0000000000000001", ":1; +OK");
-    wire.exchange("MGET a b; SSUBSCRIBE a", "-CLUSTERDOWN; -CLUSTERDOWN");
-    // The split can still be cancelled.
+    let map = folder.path().join("shards.toml").to_str().unwrap().to_owned();
+    let [low, high] = [1, 2].map(|number| [Addresses::free().client(number)]);
+    std::fs::write(&map, map_entry("low", "0-8191", &low) + &map_entry("high", "8192-16383", &high)).unwrap();
+    let start = |name, [address]: &[String; 1]| {
+        Server::start(&[SMALL, &["--shard", name, "--shard-map", &map, "--listen", address]].concat())
+    };
+    let old = Server::start(&[SMALL, &["--redis-cluster", "--shard-map", &map]].concat());
+    let (mut wire, mut subscriber) = (old.wire(), old.wire());
+    subscriber.exchange("SSUBSCRIBE a; SSUBSCRIBE b", "*3 ssubscribe a; *3 ssubscribe b");
+    wire.exchange("SPUBLISH a last; SHARD RETIRE 1", ":1; +OK");
     subscriber.exchange("", "*3 smessage a last");
-    subscriber.exchange("PING", "*2 pong");
-    wire.exchange("SHARD REPLACE 0000000000000001", "+OK");
-    subscriber.exchange("", "*3 sunsubscribe a :1; *3 sunsubscribe b :0");
-    subscriber.exchange("SSUBSCRIBE b; PING", "-MOVED 3300 127.0.0.1:1; *2 pong");
-    wire.exchange("MGET a b; EVAL return(1) 1 b", "-MOVED 15495; -MOVED 3300");
+    wire.exchange("MGET a b; SSUBSCRIBE a; SHARD REPLACE 1", "-CLUSTERDOWN; -CLUSTERDOWN; +OK");
+
+    // A library may give up on a channel whose new shard does not serve yet.
+    let _low = start("low", &low);
+    subscriber.exchange("", "*3 sunsubscribe b :1");
+    subscriber.exchange("SSUBSCRIBE b; PING", &format!("-MOVED 3300 {}; *2 pong", low[0]));
+    wire.exchange("MGET b a; EVAL return(1) 1 b; GET a", "-MOVED 3300; -MOVED 3300; -CLUSTERDOWN");
+    let _high = start("high", &high);
+    subscriber.exchange("", "*3 sunsubscribe a :0");
 }

@@ -222,6 +222,7 @@ const SERVER: &[(&str, &str)] = &[
     ("CLUSTER MEET", "-ERR This instance has cluster support disabled"),
     ("READONLY", "+OK"),
     ("READWRITE", "+OK"),
+    ("ASKING", "-ERR This instance has cluster support disabled"),
     ("CLIENT ID", ":..."),
     ("CLIENT SETNAME ann", "+OK"),
     ("CLIENT GETNAME", "\"ann\""),

@@ -396,7 +396,7 @@ fn every_shared_command_is_compared() {
     ];
     let left_out = [
         &left_out[..],
-        &["delifeq"],
+        &["delifeq", "asking"],
         &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();

@@ -1,6 +1,7 @@
 //! Applies the [slot check](crate::discovery::slot_check) to a connection's requests.
 
 use super::Connection;
+use crate::discovery::shards::Redirect;
 use crate::discovery::slot_check::{Reach, Slots, Verdict, Violation};
 use crate::redis::{CommandSpec, ConnectionRequest, Flags, InMulti, Request, RequestError};
 use crate::statement::Statement;

@@ -1,8 +1,8 @@
-//! Decides whether a shard serves a request (P2): all of its keys and sharded channels must be in one slot of this shard.
+//! Decides whether a shard serves a request (P2): its keys and sharded channels must all be in one slot of this shard.
 //!
-//! The keys are those that the request [needs permission](Needs) for, so no command can reach a key that is not checked.
-//! A request with invalid arguments has no effect anywhere. As in Valkey, it is still redirected by the key positions in
-//! its row. Ranges, counts and flushes name no key, and cover this shard.
+//! The keys are those that the request [needs permission](Needs) for, so no command can reach a key that is not
+//! checked. A request with invalid arguments has no effect anywhere. As in Valkey, it is still redirected by the key
+//! positions in its row. Ranges, counts and flushes name no key, and cover this shard.
 //!
 //! A cluster that only announces all slots tolerates what a shard would refuse, and counts it.
 

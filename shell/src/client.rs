@@ -14,6 +14,7 @@ pub(crate) mod recovery;
 mod reply;
 pub(crate) mod secret;
 mod servers;
+pub(crate) mod shards;
 pub(crate) mod show;
 mod socket;
 mod stream;
@@ -66,6 +67,7 @@ pub struct Client {
     address: String,
     stream: BufReader<Stream>,
     broken: bool,
+    is_cluster: bool,
 }
 
 impl Client {
@@ -93,8 +95,11 @@ impl Client {
             _ => ClientError::Handshake { address: address.to_string(), what },
         })?;
         let stream = BufReader::with_capacity(64 << 10, stream);
-        let mut client = Client { address: address.to_string(), stream, broken: false };
-        match client.greet(&access.hello_request())? {
+        let mut client = Client { address: address.to_string(), stream, broken: false, is_cluster: false };
+        let greeting = client.greet(&access.hello_request())?;
+        let cluster_mode = (Reply::Bulk("mode".into()), Reply::Bulk("cluster".into()));
+        client.is_cluster = matches!(&greeting, Reply::Map(fields) if fields.contains(&cluster_mode));
+        match greeting {
             Reply::Error(text)
                 if !access.has_password()
                     && matches!(ErrorCode::of(&text), ErrorCode::NoAuth | ErrorCode::WrongPass) =>
@@ -189,6 +194,11 @@ impl Client {
     /// Returns the server's `HOST:PORT`.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Returns whether the server speaks the Redis Cluster protocol, and so may be part of a shard.
+    pub fn is_cluster(&self) -> bool {
+        self.is_cluster
     }
 
     /// Changes the timeouts of later requests.

@@ -21,7 +21,9 @@ mod interrupt;
 mod keys;
 mod mistakes;
 mod pager;
+mod redirect;
 mod render;
+mod scope;
 mod script;
 mod selection;
 mod session;
@@ -59,6 +61,9 @@ pub enum ShellError {
     /// The connection to the server failed.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// The shard that has the keys of a request cannot be reached.
+    #[error("the keys belong to another shard, which is unavailable; the request was not run")]
+    OtherShard(#[source] ClientError),
     /// The password or certificates cannot be loaded.
     #[error(transparent)]
     Access(#[from] AccessError),

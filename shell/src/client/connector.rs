@@ -45,6 +45,18 @@ impl Connector {
         &self.0
     }
 
+    /// Returns a connector for `addresses`, which the server at `source` has named. They get the credentials and the
+    /// TLS settings of that server, so a password that was sent over TLS is never sent without it.
+    pub fn named_by(&self, source: &str, addresses: &[String]) -> Connector {
+        let (_, access) = &self.0[self.position(source)];
+        Connector(addresses.iter().map(|address| (address.clone(), access.clone())).collect())
+    }
+
+    /// Stops using the server at `address`, which must not be the only one.
+    pub fn remove(&mut self, address: &str) {
+        self.0.retain(|(other, _)| other != address);
+    }
+
     /// Makes all later connections authenticate as `user`.
     pub fn log_in(&mut self, user: &[u8], password: &[u8]) {
         self.0.iter_mut().for_each(|(_, access)| access.log_in(user, password));
@@ -90,14 +102,26 @@ impl Connector {
     /// # Errors
     /// Fails if no server answers.
     pub fn read(&self, client: &mut Client, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
+        self.read_with(client, |client| client.request(arguments))
+    }
+
+    /// Like [`Connector::read`], for any requests that `read` sends.
+    ///
+    /// # Errors
+    /// Fails if no server answers.
+    pub fn read_with<T>(
+        &self,
+        client: &mut Client,
+        read: impl Fn(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         for _ in 1..self.0.len() {
-            match client.request(arguments) {
+            match read(client) {
                 Err(error) => error.warn_if_unresponsive(),
                 reply => return reply,
             }
             *client = self.fail_over(client.address(), Timeouts::default())?;
         }
-        client.request(arguments)
+        read(client)
     }
 
     fn position(&self, address: &str) -> usize {

@@ -7,10 +7,14 @@ use skink_server::redis::RESULT_TOO_LARGE;
 pub enum ErrorCode {
     /// `ERR`: the request is invalid, or exceeds a limit.
     Generic,
-    /// `CLUSTERDOWN`: the replica cannot reach a quorum.
+    /// `CLUSTERDOWN`: the replica cannot reach a quorum, or its cluster is stopped for a split.
     ClusterDown,
+    /// `CROSSSLOT`: the keys of the request have different slots.
+    CrossSlot,
     /// `LOADING`: the server is starting.
     Loading,
+    /// `MOVED`: the request was not executed, because another shard has its keys.
+    Moved,
     /// `NOAUTH`: the server needs a password.
     NoAuth,
     /// `NOGROUP`: there is no such consumer group.
@@ -39,7 +43,9 @@ impl ErrorCode {
         match error.split_once(' ').map_or(error, |(code, _)| code) {
             "ERR" => ErrorCode::Generic,
             "CLUSTERDOWN" => ErrorCode::ClusterDown,
+            "CROSSSLOT" => ErrorCode::CrossSlot,
             "LOADING" => ErrorCode::Loading,
+            "MOVED" => ErrorCode::Moved,
             "NOAUTH" => ErrorCode::NoAuth,
             "NOGROUP" => ErrorCode::NoGroup,
             "NOPERM" => ErrorCode::NoPerm,

@@ -1,22 +1,28 @@
 //! The fields that a Skink server reports in `INFO`.
 
+use super::shards::ShardName;
 use super::{Client, Reply};
 use crate::terminal::sanitize::sanitize;
-use skink_engine::command::ClusterVersion;
+use skink_engine::command::{ClusterVersion, ShardState};
 
 /// A server's reply to `INFO`.
 pub struct Info(String);
 
 impl Info {
-    /// Asks a server for the sections `server` and `replication`.
+    /// Asks a server for the sections `server`, `replication`, `cluster` and `keyspace`.
     ///
     /// # Errors
     /// Returns a description if the connection fails or the server refuses.
     pub fn ask(client: &mut Client) -> Result<Info, String> {
-        match client.request(&[b"INFO", b"server", b"replication"]).map_err(|error| error.to_string())? {
-            Reply::Bulk(text) | Reply::Verbatim(text) => Ok(Info(String::from_utf8_lossy(&text).into_owned())),
-            reply => Err(sanitize(&format!("the server answered INFO with: {reply}"))),
-        }
+        let reply = client.request(&[b"INFO", b"server", b"replication", b"cluster", b"keyspace"]);
+        let reply = reply.map_err(|error| error.to_string())?;
+        Info::of(&reply).ok_or_else(|| sanitize(&format!("the server answered INFO with: {reply}")))
+    }
+
+    /// Reads a reply to `INFO`, unless it is an error.
+    pub fn of(reply: &Reply) -> Option<Info> {
+        let (Reply::Bulk(text) | Reply::Verbatim(text)) = reply else { return None };
+        Some(Info(String::from_utf8_lossy(text).into_owned()))
     }
 
     /// Returns a field's value, without control characters.
@@ -37,6 +43,24 @@ impl Info {
     /// Returns whether the server or this program supports a higher cluster version than the cluster has.
     pub fn is_upgrade_pending(&self) -> bool {
         self.cluster_version() < self.max_cluster_version().max(ClusterVersion::NEWEST.into())
+    }
+
+    /// Returns the server's shard, if it belongs to one.
+    pub fn shard(&self) -> Option<ShardName> {
+        let slots = self.field("shard_slots")?.parse().ok()?;
+        Some(ShardName { name: self.field("shard_name").unwrap_or_default(), slots })
+    }
+
+    /// Returns the cluster's part in a split. A server that reports none is active.
+    pub fn shard_state(&self) -> ShardState {
+        let split = self.field("shard_split").and_then(|split| split.parse().ok());
+        self.field("shard_state").and_then(|name| ShardState::from_parts(&name, split)).unwrap_or_default()
+    }
+
+    /// Returns the number of keys in database 0, which is the only one of a shard.
+    pub fn keys(&self) -> u64 {
+        let count = |line: String| line.strip_prefix("keys=")?.split(',').next()?.parse().ok();
+        self.field("db0").and_then(count).unwrap_or_default()
     }
 
     fn version(&self, name: &str) -> u16 {

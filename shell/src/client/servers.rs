@@ -151,7 +151,7 @@ fn split_database(text: &str) -> Result<(&str, Option<Space>), ServerListError> 
 }
 
 /// Checks `HOST[:PORT]` without resolving the host, and returns `HOST:PORT`.
-fn address(text: &str, default_port: Option<u16>) -> Result<String, ServerListError> {
+pub(super) fn address(text: &str, default_port: Option<u16>) -> Result<String, ServerListError> {
     let with_port = text.rsplit_once(':').filter(|_| !text.ends_with(']'));
     let host = with_port.map_or(text, |(host, _)| host);
     let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {

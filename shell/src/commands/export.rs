@@ -2,11 +2,13 @@
 
 mod output;
 
+use crate::client::shards::Coverage;
 use crate::client::{AccessError, Client, ClientError, Collection, Reply, Timeouts};
 use crate::config::cli::ExportArguments;
 use crate::dump::pages::{self, PageError};
 use crate::dump::{Format, Record, Value, Writer};
 use crate::terminal::progress::{self, Unit};
+use crate::terminal::report;
 use clap::ValueEnum;
 use indicatif::ProgressBar;
 use output::Output;
@@ -82,6 +84,7 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
     let unwritable = |source| ExportError::Output { name: name.clone(), source };
 
     let mut client = arguments.connection.connector()?.connect(Timeouts::default()).map_err(ExportError::Connect)?;
+    let coverage = Coverage::ask(&mut client).map_err(ExportError::Connect)?;
     let output = Output::open(path).map_err(unwritable)?;
     let only = arguments.connection.connect.database();
     let mut databases = begin(&mut client)?;
@@ -115,6 +118,7 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
     writer.finish().and_then(|()| output.commit()).map_err(unwritable)?;
     drop(bar);
     let _ = writeln!(io::stderr(), "exported {}", progress::keys(count));
+    coverage.warning("the export", client.address()).inspect(|warning| report::warn(warning));
     if let Reply::Integer(open @ 1..) = deliveries {
         let _ = writeln!(
             io::stderr(),

@@ -6,6 +6,7 @@
 mod input;
 mod keyspace;
 mod migration;
+mod routed;
 mod source;
 mod target;
 mod writers;
@@ -16,6 +17,7 @@ use crate::config::cli::{Existing, ImportArguments};
 use crate::dump::{ReadError, ReadOptions, Reader, is_redis_data};
 use crate::terminal::progress::{self, Unit};
 use input::Input;
+use routed::Routed;
 use skink_engine::key::Space;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -86,6 +88,17 @@ pub enum Cause {
     /// The server failed, or has one of the keys.
     #[error(transparent)]
     Target(#[from] TargetError),
+    /// The input has a key in a database that shards lack.
+    #[error(
+        "line {line}: the key is in database {database}, but shards have only database 0; export one database at a \
+         time, by ending the URL with its number, and import that"
+    )]
+    Database {
+        /// The line of the key.
+        line: u64,
+        /// Its database.
+        database: Space,
+    },
 }
 
 /// Runs the import, and reports the numbers of keys on stderr.
@@ -113,20 +126,20 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     let input = Input::open(path).map_err(unreadable)?;
     let connector = arguments.connection.connector()?;
     let client = connector.connect(Timeouts::default())?;
-    let mut target = Target::new(connector, client).map_err(|error| rejected(error.into()))?;
+    let mut targets = Target::open(connector, client).map_err(|error| rejected(error.into()))?;
     let options = ReadOptions {
         format: arguments.format,
         database: arguments.connection.connect.database(),
-        max_value_len: target.max_value_len(),
+        max_value_len: target::max_value_len(&mut targets),
         ignores_checksums: arguments.ignore_checksums,
         key_column: arguments.key_column.clone(),
         value_column: arguments.value_column.clone(),
     };
     let mut reader = Reader::new(input.first_pass(), options.clone());
-    check(&mut reader, input.size(), &mut target, arguments.existing).map_err(rejected)?;
+    check(&mut reader, input.size(), &mut targets, arguments.existing).map_err(rejected)?;
     let size = reader.offset();
     let mut reader = Reader::new(input.second_pass(size).map_err(unreadable)?, options);
-    let totals = write(&mut reader, size, &mut target, arguments.existing)?;
+    let totals = write(&mut reader, size, &mut targets, arguments.existing)?;
 
     if let (Existing::Fail, Some(line)) = (arguments.existing, totals.first_kept_line) {
         return Err(ImportError::Conflicts { count: totals.kept, line });
@@ -145,12 +158,16 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
 fn check(
     reader: &mut Reader<impl BufRead>,
     size: Option<u64>,
-    target: &mut Target,
+    targets: &mut Routed<Target>,
     existing: Existing,
 ) -> Result<(), Cause> {
     let bar = progress::bar("checking", Unit::Bytes, size);
-    while let Some(batches) = read_batches(reader)? {
-        for (database, batch) in batches {
+    while let Some(batches) = read_batches(reader, targets)? {
+        for (database, shard, batch) in batches {
+            let target = targets.choose(shard);
+            if target.is_shard() && database != Space::DEFAULT {
+                return Err(Cause::Database { line: batch.first().map_or(0, |(line, _)| *line), database });
+            }
             target.select(database)?;
             if existing == Existing::Fail {
                 target.check_absent(batch)?;
@@ -165,7 +182,7 @@ fn check(
 fn write(
     reader: &mut Reader<impl BufRead>,
     size: u64,
-    target: &mut Target,
+    targets: &mut Routed<Target>,
     existing: Existing,
 ) -> Result<Totals, ImportError> {
     let bar = progress::bar("importing", Unit::Bytes, Some(size));
@@ -174,10 +191,11 @@ fn write(
     loop {
         let line = reader.line();
         let incomplete = |source| ImportError::Incomplete { line, mode, source };
-        let Some(batches) = read_batches(reader).map_err(|error| incomplete(error.into()))? else {
+        let Some(batches) = read_batches(reader, targets).map_err(|error| incomplete(error.into()))? else {
             return Ok(writes.totals);
         };
-        for (database, batch) in batches {
+        for (database, shard, batch) in batches {
+            let target = targets.choose(shard);
             target.select(database).map_err(|error| incomplete(error.into()))?;
             target.write(&batch, &mut writes).map_err(|error| incomplete(error.into()))?;
         }
@@ -185,8 +203,14 @@ fn write(
     }
 }
 
-/// Returns the next records by database, or `None` at the end.
-fn read_batches(reader: &mut Reader<impl BufRead>) -> Result<Option<BTreeMap<Space, Batch>>, ReadError> {
+/// Records of one database and one shard, which is given by its index.
+type Portion = (Space, usize, Batch);
+
+/// Returns the next records, or `None` at the end.
+fn read_batches(
+    reader: &mut Reader<impl BufRead>,
+    targets: &Routed<Target>,
+) -> Result<Option<Vec<Portion>>, ReadError> {
     let mut batches = BTreeMap::<Space, Batch>::new();
     let mut count = 0;
     let mut bytes = 0;
@@ -198,5 +222,9 @@ fn read_batches(reader: &mut Reader<impl BufRead>) -> Result<Option<BTreeMap<Spa
         count += 1;
         batches.entry(record.database.unwrap_or_default()).or_default().push((reader.line(), record));
     }
-    Ok((count > 0).then_some(batches))
+    let portions = batches.into_iter().flat_map(|(database, batch)| {
+        let by_shard = targets.partition(batch, |(_, record)| &record.key);
+        by_shard.into_iter().map(move |(shard, batch)| (database, shard, batch))
+    });
+    Ok((count > 0).then(|| portions.collect()))
 }

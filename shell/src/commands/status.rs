@@ -8,26 +8,33 @@
 //! | exit code | meaning |
 //! | --- | --- |
 //! | 0 | every replica is serving with durable state, and no alarm is active |
-//! | 1 | a replica is not, or an alarm is active |
+//! | 1 | a replica is not, an alarm is active, a shard is unreachable, or a split has stopped the cluster |
 //! | 2 | invalid command line |
 //! | 3 | no server answers |
 //!
 //! With `--watch`, the last poll determines the exit code. With `--safe-to-stop`, 0 and 1 tell whether it is safe to
 //! stop one more replica.
+//!
+//! If the servers belong to a shard, all shards are shown and count for the exit code, except with `--safe-to-stop`.
 
 mod identity;
 mod json;
+mod shards;
 mod stop_safety;
 mod view;
 
 use crate::client::info::Info;
 use crate::client::recovery::{self, Recovery};
+use crate::client::shards::ShardName;
 use crate::client::show::{self, AlarmRow, ReplicaRow, RestorableRow, ShowError};
 use crate::client::{AccessError, Client, ClientError, Connector, GenericError, Timeouts};
 use crate::config::cli::StatusArguments;
 use crate::terminal::live::LiveArea;
 use crate::terminal::report;
+use crate::terminal::sanitize::sanitize;
+use shards::{OtherShards, Polled};
 use signal_hook::consts::{SIGINT, SIGTERM};
+use skink_engine::command::ShardState;
 use skink_replication::types::alarm::Alarm;
 use skink_server::statement::ShowTopic;
 use std::fmt;
@@ -130,15 +137,18 @@ struct Snapshot {
     /// The number of the cluster version, unless the server refused to tell.
     cluster_version: Option<u16>,
     is_upgrade_pending: bool,
+    /// The cluster's name and slots, if it is a shard.
+    shard: Option<ShardName>,
+    shard_state: ShardState,
+    /// The number of keys in database 0.
+    keys: u64,
 }
 
 impl Snapshot {
     fn is_healthy(&self) -> bool {
-        self.alarms.is_empty() && self.replicas.iter().all(ReplicaRow::has_saved_all)
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        if self.is_healthy() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        self.alarms.is_empty()
+            && self.replicas.iter().all(ReplicaRow::has_saved_all)
+            && self.shard_state == ShardState::Active
     }
 }
 
@@ -163,14 +173,17 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
         let layout = if arguments.json { Layout::Json } else { for_people };
         watch(&mut servers, layout, Duration::from_millis(u64::from(arguments.interval_ms)))
     } else if arguments.json {
-        let (text, code) = servers.poll(Layout::Json);
+        let (text, code) = poll(&mut servers, &mut None, Layout::Json);
         print(&text).map(|()| code)
     } else {
         match servers.snapshot(ClientError::warn_if_unresponsive) {
             Ok(Snapshot { stop_safety, .. }) if arguments.safe_to_stop => {
                 print(&stop_safety::line(&stop_safety)).map(|()| ExitCode::from(u8::from(stop_safety.is_err())))
             }
-            Ok(snapshot) => print(&view::table(&snapshot)).map(|()| snapshot.exit_code()),
+            Ok(snapshot) => {
+                let (text, code) = show(&mut servers, &mut None, Ok(snapshot), Layout::Table);
+                print(&text).map(|()| code)
+            }
             Err(error) => {
                 report::print(&error);
                 Ok(error.exit_code())
@@ -191,9 +204,10 @@ fn watch(servers: &mut Servers, layout: Layout, interval: Duration) -> Result<Ex
         signal_hook::flag::register(signal, Arc::clone(&must_stop)).map_err(StatusError::Signals)?;
     }
     let mut area = LiveArea::new(io::stdout());
+    let mut others = None;
     loop {
         let looked = Instant::now();
-        let (text, code) = servers.poll(layout);
+        let (text, code) = poll(servers, &mut others, layout);
         if layout == Layout::Table {
             area.paint(&text).map_err(StatusError::Output)?;
         } else {
@@ -211,6 +225,40 @@ fn watch(servers: &mut Servers, layout: Layout, interval: Duration) -> Result<Ex
     }
 }
 
+/// Returns the current status or the error as text, and the exit code.
+fn poll(servers: &mut Servers, others: &mut Option<OtherShards>, layout: Layout) -> (String, ExitCode) {
+    // A warning would disturb a repainted table, and JSON has the error of each server.
+    let snapshot = servers.snapshot(|_| {});
+    show(servers, others, snapshot, layout)
+}
+
+/// Adds the other shards, if there are any, to what the given servers have reported.
+fn show(
+    servers: &mut Servers,
+    others: &mut Option<OtherShards>,
+    snapshot: Result<Snapshot, NoAnswer>,
+    layout: Layout,
+) -> (String, ExitCode) {
+    if let Ok(Snapshot { shard, .. }) = &snapshot {
+        let known = others.take();
+        *others = shard.as_ref().map(|shard| OtherShards::refresh(known, shard.slots, servers));
+    }
+    let failure = snapshot.as_ref().err().map_or(ExitCode::FAILURE, NoAnswer::exit_code);
+    let (slots, is_json) = (others.as_ref().map(|it| it.own.to_string()).unwrap_or_default(), layout == Layout::Json);
+    let own = Polled::new(&servers.connector, slots, snapshot.map_err(|error| error.to_string()), is_json);
+    let others = others.as_ref().map(|others| others.poll(is_json));
+    let shards = Vec::from_iter(others.iter().flat_map(|others| [&own].into_iter().chain(others)));
+    let text = match (layout, &own.snapshot) {
+        (Layout::Json, _) => json::line(&own, &shards),
+        (Layout::Table, _) if !shards.is_empty() => view::shard_tables(&shards),
+        (Layout::Lines, _) if !shards.is_empty() => view::shard_lines(&shards),
+        (Layout::Table, Ok(snapshot)) => view::table(snapshot),
+        (Layout::Lines, Ok(snapshot)) => view::lines(snapshot),
+        (_, Err(error)) => sanitize(&format!("{error}\n")),
+    };
+    (text, if own.is_healthy() && shards.iter().all(|shard| shard.is_healthy()) { ExitCode::SUCCESS } else { failure })
+}
+
 fn print(text: &str) -> Result<(), StatusError> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(StatusError::Output)
@@ -225,22 +273,6 @@ struct Servers {
 }
 
 impl Servers {
-    /// Returns the current status or the error as text, and the exit code.
-    fn poll(&mut self, layout: Layout) -> (String, ExitCode) {
-        // A warning would disturb a repainted table, and JSON has the error of each server.
-        let polled = self.snapshot(|_| {});
-        let text = match (layout, &polled) {
-            (Layout::Json, _) => {
-                let servers = identity::ask_all(&self.connector, TIMEOUTS);
-                json::line(polled.as_ref().ok(), polled.as_ref().err().map(ToString::to_string), &servers)
-            }
-            (Layout::Table, Ok(snapshot)) => view::table(snapshot),
-            (Layout::Lines, Ok(snapshot)) => view::lines(snapshot),
-            (_, Err(error)) => crate::terminal::sanitize::sanitize(&format!("{error}\n")),
-        };
-        (text, polled.map_or_else(|error| error.exit_code(), |snapshot| snapshot.exit_code()))
-    }
-
     fn snapshot(&mut self, on_skip: fn(&ClientError)) -> Result<Snapshot, NoAnswer> {
         // Reuse the last connection. If that fails, reconnect and try the addresses in order.
         if let Some((address, mut client)) = self.connected.take()
@@ -296,6 +328,9 @@ impl Servers {
             restorable,
             cluster_version: info.as_ref().ok().map(Info::cluster_version),
             is_upgrade_pending: info.as_ref().is_ok_and(Info::is_upgrade_pending),
+            shard: info.as_ref().ok().and_then(Info::shard),
+            shard_state: info.as_ref().map(Info::shard_state).unwrap_or_default(),
+            keys: info.as_ref().map_or(0, Info::keys),
             stop_safety: info.and_then(stop_safety::read),
             recoveries: reported.into_iter().filter_map(in_progress).collect(),
         }

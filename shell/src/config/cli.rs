@@ -64,7 +64,7 @@ pub enum Command {
     Export(ExportArguments),
     /// Load keys from JSON lines or CSV, after checking the whole input, or copy them from a running Redis or Valkey.
     Import(ImportArguments),
-    /// Show the state of each replica and any active alarms.
+    /// Show the state of each replica, in all shards, and any active alarms.
     Status(StatusArguments),
     /// Add, remove or replace a replica of a cluster.
     Replica(ReplicaArguments),
@@ -306,8 +306,9 @@ pub struct ImportArguments {
 #[group(requires = "from")]
 #[group(conflicts_with_all = ["file", "format", "key_column", "value_column", "existing", "ignore_checksums"])]
 pub struct MigrationArguments {
-    /// Copy all keys from this Redis or Valkey server, then compare both sides. Stop its writers first. The URL is
-    /// `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end with a database number, such as /3
+    /// Copy all keys from this Redis or Valkey server, or from the Redis Cluster of this node, then compare both sides.
+    /// Stop its writers first. The URL is `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end with a database
+    /// number, such as /3
     #[arg(long, value_name = "URL")]
     pub from: Option<RedisUrl>,
     /// Accept a destination that has keys: rebuild those that the source has, and keep the others.
@@ -397,6 +398,9 @@ pub struct DemoArguments {
     /// Leave the cluster running at the end, until Ctrl-C.
     #[arg(long)]
     pub keep: bool,
+    /// Divide the keys between this many shards of three replicas each.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=4))]
+    pub shards: Option<u16>,
     /// Number of keys to write.
     #[arg(long, value_name = "N", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(16..=10_000_000))]
     pub keys: u32,

@@ -2,16 +2,19 @@
 //!
 //! A request is sent a second time only if that is harmless: it is a read, or the server refused it with `CLUSTERDOWN`.
 //! Nothing is resent while a `MULTI` or `WATCH` is open, because those end with their connection.
+//!
+//! The connection stays with one shard. Single requests and transactions [visit the others](super::redirect).
 
 use super::ShellError;
-use super::interrupt::Interrupt;
+use super::interrupt::{Interrupt, cancellable, send};
+use super::redirect::{self, OtherShards};
+use super::scope::Scope;
 use super::selection::Selection;
 use super::transaction::{Admission, Transaction};
+use crate::client::shards::Coverage;
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::terminal::report;
 use skink_engine::key::Space;
-use skink_server::redis::{Flags, table};
-use std::net::Shutdown;
 use std::time::Duration;
 
 /// Whether a request may be sent again after its connection failed.
@@ -36,6 +39,10 @@ pub struct Connection {
     client: Option<Client>,
     /// Whether that server failed its last request, so that the others are tried first.
     has_failed: bool,
+    /// Which keys these servers have.
+    coverage: Coverage,
+    /// `None` unless the servers speak the Redis Cluster protocol.
+    others: Option<OtherShards>,
     transaction: Transaction,
     selection: Selection,
     /// Cancels requests in an interactive session.
@@ -48,11 +55,13 @@ impl Connection {
     /// # Errors
     /// Fails if none does.
     pub fn open(connector: Connector) -> Result<Connection, ClientError> {
-        let client = connector.connect(Timeouts::default())?;
+        let mut client = connector.connect(Timeouts::default())?;
         Ok(Connection {
             configured: connector.clone(),
             connector,
             address: client.address().to_string(),
+            coverage: Coverage::ask(&mut client)?,
+            others: client.is_cluster().then(OtherShards::default),
             client: Some(client),
             has_failed: false,
             transaction: Transaction::default(),
@@ -85,6 +94,16 @@ impl Connection {
         &self.address
     }
 
+    /// Returns the name of the shard that gets all requests without keys, if it is known to be one.
+    pub fn shard(&self) -> Option<&str> {
+        if let Coverage::Shard(shard) = &self.coverage { Some(&shard.name) } else { None }
+    }
+
+    /// Returns a warning if a request with the given `scope` leaves out other shards.
+    pub fn shard_warning(&self, scope: impl FnOnce() -> Scope) -> Option<String> {
+        self.coverage.warning("this", &self.address).filter(|_| scope() == Scope::Shard)
+    }
+
     /// Returns the servers with this connection's credentials and database, and the address of the current one.
     pub fn server(&self) -> (Connector, String) {
         let mut connector = self.connector.clone();
@@ -111,7 +130,8 @@ impl Connection {
     /// Fails if no server can be reached, if the outcome of the request is unknown, or after Ctrl-C.
     pub fn request(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
         // A request that is never sent to a dead connection has no unknown outcome.
-        if self.client.take_if(|client| client.is_closed()).is_some() {
+        let is_closed = self.client.take_if(|client| client.is_closed()).is_some();
+        if self.others.as_mut().and_then(OtherShards::has_lost_transaction).unwrap_or(is_closed) {
             self.transaction.on_disconnect(b"");
         }
         let name = arguments.first().copied().unwrap_or_default();
@@ -119,18 +139,56 @@ impl Connection {
         let result = match (self.transaction.admit(name), self.selection.refusal(name)) {
             (Admission::Refused(why), _) | (Admission::Send, Some(why)) => return Ok(Reply::Error(why.into())),
             (Admission::Done, _) => Ok(Reply::Status("OK".into())),
-            (Admission::Send, None) => self.send_to_any(arguments, resend),
+            (Admission::Send, None) => self.send_to_shard(arguments, resend),
         };
         if let Some(database) = self.selection.follow(arguments, result.as_ref().ok(), was_in_multi) {
             self.connector.select(database);
+            self.disconnect_others();
         }
-        let reply = result.inspect_err(|_| self.transaction.on_disconnect(name))?;
-        self.transaction.answered(name, &reply);
+        match &result {
+            Ok(reply) => self.transaction.answered(name, reply),
+            Err(_) => {
+                // The failure may have been at another shard than the transaction, which must not stay open.
+                self.client.take_if(|_| self.transaction.is_active());
+                self.disconnect_others();
+                self.transaction.on_disconnect(name);
+            }
+        }
+        if let Some(others) = &mut self.others {
+            others.answered(arguments, result.as_ref().ok(), self.transaction, was_in_multi);
+        }
+        let reply = result?;
         if name.eq_ignore_ascii_case(b"RESET") {
             // RESET clears the user and the database, so reconnect with those of the command line.
             (self.client, self.connector) = (None, self.configured.clone());
+            self.disconnect_others();
         } else if let Some((user, password)) = credentials(arguments, &reply) {
             self.connector.log_in(user, password);
+            self.disconnect_others();
+        }
+        Ok(if self.others.is_some() { redirect::with_hint(reply) } else { reply })
+    }
+
+    fn disconnect_others(&mut self) {
+        self.others.iter_mut().for_each(OtherShards::disconnect);
+    }
+
+    /// Sends a request to this shard or to that of the transaction, and follows its redirections.
+    fn send_to_shard(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
+        let (transaction, interrupt) = (self.transaction, self.interrupt.clone());
+        let at_site = self.others.as_mut().and_then(|it| it.send_to_site(arguments, transaction, interrupt.as_ref()));
+        let is_from_home = at_site.is_none();
+        let reply = at_site.unwrap_or_else(|| self.send_to_any(arguments, resend))?;
+        let Some(others) = &mut self.others else { return Ok(reply) };
+        let connector = |address: &str| self.connector.named_by(&self.address, &[address.into()]);
+        let reply = others.follow(reply, arguments, transaction, &connector, interrupt.as_ref())?;
+        if is_from_home
+            && transaction.is_open()
+            && others.has_transaction()
+            && let Some(client) = self.client.take()
+        {
+            // The transaction has moved. If the connection fails, it ends there too.
+            self.client = send(client, &[b"DISCARD"], interrupt.as_ref()).ok().map(|(_, client)| client);
         }
         Ok(reply)
     }
@@ -142,7 +200,10 @@ impl Connection {
                 Some(client) => client,
                 None => self.reconnect()?,
             };
-            let result = self.send(client, arguments);
+            let result = send(client, arguments, self.interrupt.as_ref()).map(|(reply, client)| {
+                self.client = Some(client);
+                reply
+            });
             self.has_failed = matches!(result, Err(ShellError::Client(_)));
             match result {
                 Ok(Reply::Error(text)) if others > 0 && ErrorCode::of(&text) == ErrorCode::ClusterDown => {
@@ -157,44 +218,36 @@ impl Connection {
         }
     }
 
-    /// Sends a request, and keeps the client if it is answered.
-    fn send(&mut self, mut client: Client, arguments: &[&[u8]]) -> Result<Reply, ShellError> {
-        let mut timeouts = Timeouts::default();
-        if arguments.first().and_then(|name| table::lookup(name)).is_some_and(|it| it.flags.has(Flags::BLOCKING)) {
-            timeouts.silence = Duration::MAX;
-        }
-        client.set_timeouts(timeouts)?;
-        let (reply, client) = match &self.interrupt {
-            None => (client.request(arguments), client),
-            Some(interrupt) => {
-                let socket = client.clone_socket()?;
-                let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.to_vec()).collect();
-                let request =
-                    move || (client.request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()), client);
-                interrupt.wait_for(request).inspect_err(|_| drop(socket.shutdown(Shutdown::Both)))?
-            }
-        };
-        let reply = reply?;
-        self.client = Some(client);
-        Ok(reply)
-    }
-
-    /// Connects to the same server again, or tries it last if it has failed.
+    /// Connects to the same server again, or tries it last if it has failed. Servers of other shards are skipped.
     fn reconnect(&mut self) -> Result<Client, ShellError> {
-        let (connector, address, has_failed) = (self.connector.clone(), self.address.clone(), self.has_failed);
-        let connect = move || match has_failed {
-            true => connector.fail_over(&address, Timeouts::default()),
-            false => connector.reconnect(&address, Timeouts::default()),
-        };
-        let client = match &self.interrupt {
-            None => connect()?,
-            Some(interrupt) => interrupt.wait_for(connect)??,
-        };
-        if client.address() != self.address {
-            report::warn(&format!("{} is unavailable; connected to {}", self.address, client.address()));
-            self.address = client.address().to_string();
+        loop {
+            let (connector, address, has_failed) = (self.connector.clone(), self.address.clone(), self.has_failed);
+            let (client, coverage) = cancellable(self.interrupt.as_ref(), move || {
+                let mut client = match has_failed {
+                    true => connector.fail_over(&address, Timeouts::default()),
+                    false => connector.reconnect(&address, Timeouts::default()),
+                }?;
+                Coverage::ask(&mut client).map(|coverage| (client, coverage))
+            })??;
+            if client.address() != self.address {
+                if let (Coverage::Shard(own), Coverage::Shard(other)) = (&self.coverage, &coverage)
+                    && own != other
+                {
+                    report::warn(&format!("skipping {}, which belongs to {other}", client.address()));
+                    self.connector.remove(client.address());
+                    continue;
+                }
+                report::warn(&format!("{} is unavailable; connected to {}", self.address, client.address()));
+                self.address = client.address().to_string();
+            }
+            if coverage != Coverage::Unknown {
+                self.coverage = coverage;
+            }
+            if client.is_cluster() {
+                self.others.get_or_insert_default();
+            }
+            return Ok(client);
         }
-        Ok(client)
     }
 }
 

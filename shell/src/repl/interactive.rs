@@ -43,8 +43,13 @@ pub fn run(
     let interrupt = Interrupt::install()?;
     session.connection().cancel_on(interrupt.clone());
     let version = env!("CARGO_PKG_VERSION");
-    writeln!(out, "skink {version}, connected to {whose}{}; type .help for help", session.connection().address())
-        .map_err(ShellError::Output)?;
+    let shard = session.connection().shard().map_or(String::new(), |name| format!("shard {name} at "));
+    writeln!(
+        out,
+        "skink {version}, connected to {whose}{shard}{}; type .help for help",
+        session.connection().address()
+    )
+    .map_err(ShellError::Output)?;
     let mut history = FileHistory::with_config(&config()?);
     let file = if keeps_history { HistoryFile::load(&mut history) } else { HistoryFile::default() };
     let server = session.connection().server();
@@ -182,7 +187,7 @@ impl Terminal {
             let origin = Source::OneLine.origin(line);
             // A pager would hold up the rest of the entry, or of a `.read` or `.watch`.
             let is_paged = self.can_page && session.uses_pager() && units.peek().is_none();
-            let outcome = match self.confirm(&unit)? {
+            let outcome = match self.confirm(&unit, session.connection().shard())? {
                 true if is_paged && !matches!(unit, Unit::Dot(_)) => run_paged(session, &unit, origin, out),
                 true => session.run(&unit, origin, out),
                 false => session.refuse("not confirmed, so the command was not run", origin),
@@ -216,9 +221,10 @@ impl Terminal {
     }
 
     /// Returns whether `unit` may run, asking first if it is destructive.
-    fn confirm(&mut self, unit: &Unit) -> Result<bool, ShellError> {
+    fn confirm(&mut self, unit: &Unit, shard: Option<&str>) -> Result<bool, ShellError> {
         let Some(effect) = mistakes::destructive_effect(unit) else { return Ok(true) };
-        let Input::Text(answer) = self.read_line(&format!("This {effect}. Continue? [y/N] "), "")? else {
+        let place = shard.map_or(String::new(), |name| format!(", on shard {name} only"));
+        let Input::Text(answer) = self.read_line(&format!("This {effect}{place}. Continue? [y/N] "), "")? else {
             return Ok(false);
         };
         match answer.trim().to_ascii_lowercase().as_str() {

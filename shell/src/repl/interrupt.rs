@@ -4,6 +4,9 @@
 //! their own, which the shell can stop waiting for.
 
 use super::ShellError;
+use crate::client::{Client, Reply, Timeouts};
+use skink_server::redis::{Flags, table};
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -65,4 +68,38 @@ impl Interrupt {
             }
         }
     }
+}
+
+/// Runs `work`, and stops waiting for it after Ctrl-C.
+pub fn cancellable<T: Send + 'static>(
+    interrupt: Option<&Interrupt>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ShellError> {
+    match interrupt {
+        None => Ok(work()),
+        Some(interrupt) => interrupt.wait_for(work),
+    }
+}
+
+/// Sends a request, and returns the client too if it is answered.
+pub fn send(
+    mut client: Client,
+    arguments: &[&[u8]],
+    interrupt: Option<&Interrupt>,
+) -> Result<(Reply, Client), ShellError> {
+    let mut timeouts = Timeouts::default();
+    if arguments.first().and_then(|name| table::lookup(name)).is_some_and(|it| it.flags.has(Flags::BLOCKING)) {
+        timeouts.silence = Duration::MAX;
+    }
+    client.set_timeouts(timeouts)?;
+    let (reply, client) = match interrupt {
+        None => (client.request(arguments), client),
+        Some(interrupt) => {
+            let socket = client.clone_socket()?;
+            let arguments: Vec<Vec<u8>> = arguments.iter().map(|argument| argument.to_vec()).collect();
+            let request = move || (client.request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()), client);
+            interrupt.wait_for(request).inspect_err(|_| drop(socket.shutdown(Shutdown::Both)))?
+        }
+    };
+    Ok((reply?, client))
 }

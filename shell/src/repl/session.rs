@@ -5,6 +5,7 @@ use super::connection::{Connection, Resend};
 use super::dot::{self, DotCommand};
 use super::mistakes::{self, parse_all};
 use super::render::{Mode, Printer, View, reply_json, reply_of_command, views};
+use super::scope::Scope;
 use super::script::{self, Source};
 use super::split::{Splitter, Unit};
 use super::{ShellError, cursor, help, survey, transaction};
@@ -191,7 +192,8 @@ impl Session {
             Ok(None) => {}
             Ok(Some(survey)) => {
                 self.watchable = Some(Unit::Statement(text.to_vec()));
-                let views = survey::run(&mut self.connection, &survey)?;
+                let mut views = survey::run(&mut self.connection, &survey)?;
+                views.extend(self.connection.shard_warning(|| Scope::Shard).map(View::Warning));
                 return self.print(views, origin, out);
             }
             Err(error) => {
@@ -205,16 +207,19 @@ impl Session {
         let only_reads = parsed.as_ref().is_ok_and(|statements| statements.iter().all(is_read));
         self.watchable = only_reads.then(|| Unit::Statement(text.to_vec()));
         let resend = if only_reads { Resend::Harmless } else { Resend::Never };
-        let reply = self.connection.request(&[b"STATEMENT", b"ROWS", text], resend)?;
+        let request: [&[u8]; 3] = [b"STATEMENT", b"ROWS", text];
+        let reply = self.connection.request(&request, resend)?;
+        let warning = self.connection.shard_warning(|| Scope::of(&request)).map(View::Warning);
         if let Reply::Error(error) = &reply {
             if GenericError::of(error) == Some(GenericError::ResultTooLarge) {
                 let printer = self.printer();
-                return cursor::stream(&mut self.connection, text, printer, out).map(|()| Outcome::Done);
+                cursor::stream(&mut self.connection, text, printer, out)?;
+                return self.print(Vec::from_iter(warning), origin, out);
             }
             return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
         }
         let statements: Vec<Statement> = parsed.unwrap_or_default();
-        self.print(views(&statements, &reply), origin, out)
+        self.print(views(&statements, &reply).into_iter().chain(warning).collect(), origin, out)
     }
 
     fn print(&self, views: Vec<View>, origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
@@ -255,6 +260,9 @@ impl Session {
         if let Ok(command) = redis::find(words)
             && let Some(warning) = survey::scope_warning(&mut self.connection, command.name)
         {
+            self.print(vec![View::Warning(warning)], origin, out)?;
+        }
+        if let Some(warning) = self.connection.shard_warning(|| Scope::of(&arguments)) {
             self.print(vec![View::Warning(warning)], origin, out)?;
         }
         let failure = arguments.first().and_then(|name| transaction::failure(name, &reply));

@@ -39,6 +39,11 @@ impl Transaction {
         self.is_open || self.is_watching
     }
 
+    /// Returns whether the connection has a `WATCH`.
+    pub fn is_watching(self) -> bool {
+        self.is_watching
+    }
+
     /// Decides how to handle the command `name`.
     pub fn admit(&mut self, name: &[u8]) -> Admission {
         if !self.is_lost {

@@ -1,7 +1,9 @@
 //! The client's side of the `BACKUP` command.
 
 use super::BackupError;
+use crate::client::shards::Coverage;
 use crate::client::{Access, Client, Reply, Timeouts};
+use crate::terminal::report;
 use skink_engine::backup::repository::{BLOCK_LEN, Source};
 use skink_engine::command::{FINALIZE_ADVICE, NEEDS_VERSION_6};
 use skink_engine::directory::manifest::Manifest;
@@ -13,11 +15,13 @@ use std::ops::Range;
 pub(super) struct Remote(Client);
 
 impl Remote {
-    /// Connects, and has the server take and pin a checkpoint.
+    /// Connects, and has the server take and pin a checkpoint. Warns if there are other shards.
     pub(super) fn begin(address: &str, access: &Access) -> Result<(Remote, Manifest), BackupError> {
         // The kernel accepts connections for a server that hangs, so limit the login like the connection itself.
         let login = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
         let mut client = Client::connect_as(access, address, login).map_err(BackupError::Connect)?;
+        let coverage = Coverage::ask(&mut client).map_err(BackupError::Connect)?;
+        coverage.warning("the backup", address).inspect(|warning| report::warn(warning));
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(BackupError::Unexpected)?;

@@ -5,7 +5,7 @@ use super::{DemoError, TIMEOUTS, interrupted};
 use crate::client::{Client, Reply};
 use std::sync::atomic::AtomicUsize;
 
-/// Number of keys per `MGET`.
+/// Number of keys per pipeline. A shard refuses an `MGET` of several slots.
 const KEYS_PER_REQUEST: usize = 64;
 /// Maximum number of lost keys to name in the error.
 const EXAMPLES: usize = 5;
@@ -72,19 +72,13 @@ fn check_ledger(
 /// Reads the values of the keys at `indices`.
 fn held(client: &mut Client, ledger: &Ledger, indices: &[usize]) -> Result<Vec<Option<Vec<u8>>>, DemoError> {
     let names: Vec<String> = indices.iter().map(|index| ledger.key_name(*index)).collect();
-    let mut request: Vec<&[u8]> = vec![b"MGET"];
-    request.extend(names.iter().map(String::as_bytes));
-    let unexpected = |reply: &Reply| DemoError::Unexpected { request: "MGET", reply: reply.to_string() };
-    let values = match client.request(&request)? {
-        Reply::Array(values) if values.len() == indices.len() => values,
-        reply => return Err(unexpected(&reply)),
-    };
+    let values = client.pipeline(names.iter().map(|name| vec![b"GET", name.as_bytes()]))?;
     values
         .into_iter()
         .map(|value| match value {
             Reply::Bulk(value) => Ok(Some(value)),
             Reply::Null => Ok(None),
-            other => Err(unexpected(&other)),
+            other => Err(DemoError::Unexpected { request: "GET", reply: other.to_string() }),
         })
         .collect()
 }

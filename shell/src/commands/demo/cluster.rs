@@ -6,6 +6,9 @@
 //!                     -> flip a bit in a follower's segment file, load continues -> it repairs itself
 //!  -> stop the load -> read every key on every replica, linearizable and stale -> SIGTERM -> verify
 //! ```
+//!
+//! With shards, each has three replicas and its own clients. The follower is killed in the last shard, and the other
+//! faults hit the first.
 
 mod corruption;
 mod keep;
@@ -17,9 +20,10 @@ mod screen;
 mod watch;
 
 use super::check::{Reads, check};
-use super::ledger::{Ledger, VALUE_LEN};
+use super::ledger::{Ledger, VALUE_LEN, key_name};
 use super::report::{ms, rate, say, step, summary};
-use super::{DemoError, client_keys, interrupted, server_options, show_options, verify};
+use super::{DemoError, TIMEOUTS, client_keys, interrupted, server_options, show_options, verify};
+use crate::client::{Client, Reply};
 use crate::commands::verify::bytes;
 use crate::config::cli::DemoArguments;
 use crate::terminal::numbers::thousands;
@@ -27,41 +31,62 @@ use load::Load;
 use members::{MEMBERS, Members};
 use round::{Round, Victim, poll_until, until};
 use screen::Screen;
+use skink_engine::key::slot::Slot;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Number of concurrent writers. Each has its own keys, and each replica serves a third of them.
+/// Number of concurrent writers per shard. Each has its own keys, and each replica serves a third of them.
 const CLIENTS: u32 = 24;
 /// Timeout for electing a leader, and for all replicas to execute the decided log.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the cluster demo.
 pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> Result<(), DemoError> {
+    let count = arguments.shards.unwrap_or(1);
+    let (shards, all) = match arguments.shards {
+        Some(count) => (format!("{count} shards of "), (MEMBERS * usize::from(count)).to_string()),
+        None => (String::new(), "three".into()),
+    };
     say(&format!(
-        "{MEMBERS} replicas, {} keys, values of {}, {CLIENTS} clients\ntemporary data in {}\n",
+        "{shards}{MEMBERS} replicas, {} keys, values of {}, {} clients\ntemporary data in {}\n",
         thousands(u64::from(arguments.keys)),
         bytes(VALUE_LEN as u64),
+        CLIENTS * u32::from(count),
         folder.display(),
     ));
     let options = server_options(arguments);
     show_options(&options);
     let started = Instant::now();
-    let mut members = Members::start(folder, &options)?;
-    poll_until("no leader was elected", AGREEMENT_TIMEOUT, signal, || {
-        let replicas = members.ask()?;
-        Ok(replicas.iter().any(|replica| replica.is_leader()) && replicas.iter().all(|replica| replica.is_serving()))
-    })?;
-    step("start cluster", &format!("all three replicas serving after {}", ms(started.elapsed())));
-    step("web consoles", &members.consoles().join(" "));
+    let mut clusters = Members::start_all(folder, arguments.shards, &options)?;
+    for members in &clusters {
+        poll_until("no leader was elected", AGREEMENT_TIMEOUT, signal, || {
+            let replicas = members.ask()?;
+            Ok(replicas.iter().any(|it| it.is_leader()) && replicas.iter().all(|it| it.is_serving()))
+        })?;
+    }
+    step("start cluster", &format!("all {all} replicas serving after {}", ms(started.elapsed())));
+    for members in clusters.iter().filter(|_| count > 1) {
+        step(
+            &format!("shard {}", members.shard),
+            &format!("slots {}, {}", members.slots, members.addresses().join(",")),
+        );
+    }
+    step("web consoles", &Vec::from_iter(clusters.iter().flat_map(Members::consoles)).join(" "));
+    let loads = Vec::from_iter(clusters.iter().map(Load::new));
     let Outcome { mut ledgers, rounds: [leader, follower], repair, writes } =
-        load_with_faults(arguments, &mut members, signal)?;
-    check_all(&members, &mut ledgers, signal)?;
+        load_with_faults(arguments, &mut clusters, &loads, signal)?;
+    for ((members, load), ledgers) in clusters.iter().zip(&loads).zip(ledgers.chunks_mut(CLIENTS as usize)) {
+        check_all(members, ledgers, signal)?;
+        if count > 1 {
+            check_count(load, ledgers)?;
+        }
+    }
     let started = Instant::now();
-    members.stop()?;
-    step("shut down (SIGTERM)", &format!("all three replicas stopped in {}", ms(started.elapsed())));
-    for member in 0..MEMBERS {
-        verify(&format!("verify replica {}", member + 1), members.data(member))?;
+    clusters.iter_mut().try_for_each(Members::stop)?;
+    step("shut down (SIGTERM)", &format!("all {all} replicas stopped in {}", ms(started.elapsed())));
+    for members in &clusters {
+        (0..MEMBERS).try_for_each(|at| verify(&format!("verify replica {}", members.name(at)), members.data(at)))?;
     }
     let pause = |round: Round| format!("writes paused for {}", ms(round.write_pause));
     let restart =
@@ -74,13 +99,14 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         ("  and restarted", restart(follower)),
         ("segment corrupted", format!("repaired after {}, with no wrong answer", ms(repair))),
     ];
-    summary(&findings, "Every acknowledged write is present on every replica.");
-    if arguments.keep { keep::keep(&mut members, signal) } else { Ok(()) }
+    let place = if count > 1 { " of exactly one shard" } else { "" };
+    summary(&findings, &format!("Every acknowledged write is present on every replica{place}."));
+    if arguments.keep { keep::keep(&mut clusters, signal) } else { Ok(()) }
 }
 
 /// The result of the load.
 struct Outcome {
-    /// Each client's ledger.
+    /// Each client's ledger, shard by shard.
     ledgers: Vec<Ledger>,
     /// The rounds that killed the leader and a follower.
     rounds: [Round; 2],
@@ -93,38 +119,36 @@ struct Outcome {
 /// Runs the write load while killing two replicas in turn, and corrupting one.
 fn load_with_faults(
     arguments: &DemoArguments,
-    members: &mut Members,
+    clusters: &mut [Members],
+    loads: &[Load],
     signal: &AtomicUsize,
 ) -> Result<Outcome, DemoError> {
-    let load = Load::new(members.addresses());
     let screen = Screen::new();
     let (ledgers, (rounds, repair)) = std::thread::scope(|scope| {
         // Stops the threads on every exit from this scope.
-        let _end = load.end_on_drop();
-        let (shared, shown) = (&load, &screen);
-        let clients: Vec<_> = (0..CLIENTS)
-            .map(|client| {
-                let ledger = Ledger::new(client_keys(client, CLIENTS, arguments.keys));
-                scope.spawn(move || shared.write(client as usize % MEMBERS, ledger))
-            })
-            .collect();
-        scope.spawn(move || watch::watch(shared, shown));
+        let _end = Vec::from_iter(loads.iter().map(Load::end_on_drop));
+        let mut clients = Vec::new();
+        for (members, first) in clusters.iter().zip(loads.iter().cycle().skip(1)) {
+            let is_own = |key: &u32| members.slots.contains(Slot::of(key_name(*key).as_bytes()));
+            for client in 0..CLIENTS {
+                let ledger = Ledger::new(client_keys(client, CLIENTS, arguments.keys).filter(is_own));
+                clients.push(scope.spawn(move || first.write(loads, client as usize % MEMBERS, ledger)));
+            }
+        }
+        scope.spawn(|| watch::watch(loads, &screen));
         let seconds = Duration::from_secs(u64::from(arguments.seconds));
         let is_failed = || clients.iter().any(|client| client.is_finished());
-        let play = |victim, members: &mut Members| {
+        let play = |victim, clusters: &mut [Members], shard: usize| {
             until(seconds, signal, &is_failed)?;
-            round::play(victim, members, &load, &screen, signal, &is_failed)
+            round::play(victim, &mut clusters[shard], &loads[shard], &screen, signal, &is_failed)
         };
-        let rounds = play(Victim::Leader, members).and_then(|leader| {
-            let follower = play(Victim::Follower, members)?;
+        let rounds = play(Victim::Leader, clusters, 0).and_then(|leader| {
+            let follower = play(Victim::Follower, clusters, loads.len() - 1)?;
             until(seconds / 2, signal, &is_failed)?;
-            let repair = corruption::play(members, &load, &screen, signal, &is_failed)?;
+            let repair = corruption::play(&clusters[0], &loads[0], &screen, signal, &is_failed)?;
             Ok(([leader, follower], repair))
         });
-        load.finish();
-        if rounds.is_err() {
-            load.abort();
-        }
+        loads.iter().for_each(if rounds.is_ok() { Load::finish } else { Load::abort });
         let ledgers: Result<Vec<Ledger>, DemoError> =
             clients.into_iter().map(|client| client.join().map_err(|_| DemoError::Panicked)?).collect();
         // A client's error is the root cause of a failed round, so report it first.
@@ -132,13 +156,17 @@ fn load_with_faults(
         rounds.map(|rounds| (ledgers, rounds))
     })?;
     interrupted(signal)?;
-    if load.acknowledged() == 0 {
+    let total = |count: fn(&Load) -> u64| loads.iter().map(count).sum::<u64>();
+    if total(Load::acknowledged) == 0 {
         return Err(DemoError::NothingWritten);
     }
-    let writes = rate(load.acknowledged(), load.elapsed());
+    let writes = rate(total(Load::acknowledged), loads[0].elapsed());
     step("total load", &writes);
-    let retried = load.pace.retried.load(Ordering::Relaxed);
+    let retried = total(|load| load.pace.retried.load(Ordering::Relaxed));
     step("", &format!("{} writes were retried on another replica", thousands(retried)));
+    if let redirected @ 1.. = total(|load| load.pace.redirected.load(Ordering::Relaxed)) {
+        step("", &format!("{redirected} clients began at the wrong shard, and followed MOVED"));
+    }
     Ok(Outcome { ledgers, rounds, repair, writes })
 }
 
@@ -159,5 +187,21 @@ fn check_all(members: &Members, ledgers: &mut [Ledger], signal: &AtomicUsize) ->
         check(&address, ledgers, Reads::Stale, signal)?;
     }
     step("read back locally", "each replica also has every value in its local state");
+    Ok(())
+}
+
+/// Checks that a shard has no keys besides those that were read back from it, and perhaps its probe.
+fn check_count(load: &Load, ledgers: &[Ledger]) -> Result<(), DemoError> {
+    let mut client = Client::connect(load.address(0), TIMEOUTS)?;
+    let written: usize = ledgers.iter().map(|ledger| ledger.written().len()).sum();
+    let expected = written + usize::from(client.request(&[b"EXISTS", &load.probe])? == Reply::Integer(1));
+    let found = client.request(&[b"DBSIZE"])?.to_string();
+    if found != expected.to_string() {
+        return Err(DemoError::Misplaced { shard: load.shard.clone(), found, expected });
+    }
+    step(
+        "count keys",
+        &format!("shard {} has these {} keys, and none of another", load.shard, thousands(written as u64)),
+    );
     Ok(())
 }

@@ -13,6 +13,9 @@ pub enum DemoError {
     /// The temporary directory cannot be created.
     #[error("cannot create a temporary directory")]
     Folder(#[source] io::Error),
+    /// The shard map cannot be written.
+    #[error("cannot write the shard map")]
+    Map(#[source] io::Error),
     /// Signal handlers cannot be installed.
     #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
@@ -69,6 +72,16 @@ pub enum DemoError {
         count: usize,
         /// Descriptions of the first few.
         examples: String,
+    },
+    /// A shard has keys besides its own.
+    #[error("MISPLACED: shard {shard} has {found} keys, but {expected} of its slots were written")]
+    Misplaced {
+        /// The shard's name.
+        shard: String,
+        /// Its reply to `DBSIZE`.
+        found: String,
+        /// The number of keys that it must have.
+        expected: usize,
     },
     /// The segment file to corrupt cannot be read or written.
     #[error("cannot corrupt a segment file")]

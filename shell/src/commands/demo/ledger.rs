@@ -73,7 +73,7 @@ impl Ledger {
 
     /// Returns the name of the key at `index`.
     pub fn key_name(&self, index: usize) -> String {
-        format!("demo:{:08}", self.entries[index].key)
+        key_name(self.entries[index].key)
     }
 
     /// Records a new write to a key as in flight, and returns its value.
@@ -132,6 +132,11 @@ impl Ledger {
         entry.acknowledged = number;
         entry.sent = number;
     }
+}
+
+/// Returns the name of the key with this number.
+pub fn key_name(key: u32) -> String {
+    format!("demo:{key:08}")
 }
 
 /// Builds the value `key:number:`, padded with pseudo-random bytes seeded by both.

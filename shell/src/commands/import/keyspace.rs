@@ -137,8 +137,10 @@ impl Keyspace<'_> {
 
     /// Returns whether the server knows a command, even if this user may not run it.
     pub fn knows(&mut self, request: &[&[u8]]) -> Result<bool, PageError> {
-        let replies = self.pipeline([request.to_vec()].into_iter())?;
-        Ok(!matches!(&replies[..], [Reply::Error(text)] if ErrorCode::of(text) == ErrorCode::Generic))
+        match self.pipeline([request.to_vec()].into_iter()) {
+            Err(Refused(text)) if ErrorCode::of(&text) == ErrorCode::Moved => Ok(true),
+            replies => Ok(!matches!(&replies?[..], [Reply::Error(text)] if ErrorCode::of(text) == ErrorCode::Generic)),
+        }
     }
 
     pub fn is_skink(&mut self) -> Result<bool, PageError> {
@@ -182,10 +184,14 @@ impl Keyspace<'_> {
 
     /// Describes those of the keys that exist.
     pub fn describe(&mut self, keys: &[Vec<u8>]) -> Result<Vec<KeyInfo>, PageError> {
-        let types = self.pipeline(keys.iter().map(|key| vec![b"TYPE".as_slice(), key]))?;
+        // A truncated key may have another server's slot.
+        let is_whole = |key: &[u8]| key.len() <= MAX_KEY_LEN;
+        let requests = keys.iter().map(|key| if is_whole(key) { vec![b"TYPE".as_slice(), key] } else { vec![] });
+        let types = self.pipeline(requests)?;
         let requests = keys.iter().zip(&types).flat_map(|(key, name)| -> [Vec<&[u8]>; 3] {
             let expiry = vec![b"PEXPIRETIME".as_slice(), key];
             let size = match value_type(name) {
+                None if !is_whole(key) => return Default::default(),
                 None => return [expiry, vec![], vec![]],
                 Some(ValueType::String | ValueType::ChunkedString) => return [expiry, vec![b"STRLEN", key], vec![]],
                 Some(ValueType::List) => "LLEN",
@@ -200,7 +206,7 @@ impl Keyspace<'_> {
         let mut infos = Vec::new();
         for ((key, name), [expiry, size, bytes]) in keys.iter().zip(&types).zip(replies.as_chunks().0) {
             let error = [name, expiry, size].into_iter().find(|reply| matches!(reply, Reply::Error(_)));
-            let shape = if key.len() > MAX_KEY_LEN {
+            let shape = if !is_whole(key) {
                 Err(format!("the key is longer than {MAX_KEY_LEN} bytes; rename it"))
             } else if let Some(error) = error {
                 Err(error.to_string())

@@ -6,11 +6,14 @@
 //!
 //! No pass remembers keys, and each step can be repeated: a scan may return a key twice, and a replica may fail.
 //! Every pass stops when a [writer](super::writers) is detected at the source.
+//!
+//! Either side may have shards. A pass scans each shard of one side in turn, and groups the keys by the other's shards.
 
 use super::BATCH_BYTES;
 use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigned};
+use super::routed::Routed;
 use super::source::Source;
-use super::target::{Batch, Target, TargetError};
+use super::target::{self, Batch, Target, TargetError};
 use super::writes::{Writes, is_staging_key};
 use crate::client::{AccessError, ConnectArguments, ErrorCode, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
@@ -24,6 +27,7 @@ use skink_engine::key::{Space, ValueType};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
+use std::iter::repeat;
 use std::time::Duration;
 use thiserror::Error;
 
@@ -104,6 +108,11 @@ pub enum Failure {
     /// The options do not fit the servers.
     #[error("{0}")]
     Usage(String),
+    /// A primary of a Redis Cluster no longer has the slots that it had.
+    #[error(
+        "the source is resharding or has failed over; wait until `redis-cli --cluster check` reports no open slots"
+    )]
+    Resharding,
     /// Many keys have changed on one side since the copy.
     #[error("too many keys differ")]
     Mismatches,
@@ -114,6 +123,7 @@ impl From<TargetError> for Failure {
         match error {
             TargetError::Client(error) => Failure::Destination(error.into()),
             TargetError::Refused { reply, .. } => Failure::Destination(PageError::Refused(reply.to_string())),
+            TargetError::Shards(_) | TargetError::Shard { .. } => Failure::Usage(error.to_string()),
             TargetError::Disturbed { .. } | TargetError::Exists { .. } => Failure::Disturbed,
         }
     }
@@ -134,19 +144,32 @@ pub fn run(
     connection: &ConnectArguments,
 ) -> Result<(), MigrationError> {
     let mut migration = Migration::open(url, arguments, connection).map_err(MigrationError::Rejected)?;
-    migration.pass(Pass::Copy)?;
-    migration.pass(Pass::Compare)?;
-    let (shared, kept) = migration.sweep(arguments.replace)?;
-    migration.bar.finish_and_clear();
-    if kept > 0 {
-        report::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
-    }
-    migration.source.keyspace().check_writers().map_err(Failure::Source)?;
+    let shared = match (migration.run(arguments.replace), check_slots(&mut migration.sources)) {
+        // Keys that move look like a writer, or are redirected.
+        (_, Err(failure @ Failure::Resharding)) | (Err(failure), _) | (_, Err(failure)) => return Err(failure.into()),
+        (Ok(shared), Ok(())) => shared,
+    };
     if migration.differences > 0 {
         return Err(MigrationError::Differences(migration.differences));
     }
     let _ = writeln!(io::stderr(), "imported {}; compared with the source, all are equal", progress::keys(shared));
     Ok(())
+}
+
+fn check_slots(sources: &mut Routed<Source>) -> Result<(), Failure> {
+    sources.all().iter_mut().try_for_each(|it| if it.has_changed_slots()? { Err(Failure::Resharding) } else { Ok(()) })
+}
+
+/// Returns the number of keys in each database to copy, over all shards, except for empty databases.
+fn total_sizes(sources: &mut Routed<Source>) -> Result<BTreeMap<u32, u64>, PageError> {
+    let mut totals = BTreeMap::<u32, u64>::new();
+    for source in sources.all() {
+        for (database, size) in source.sizes()? {
+            let total = totals.entry(database).or_default();
+            *total = total.saturating_add(size);
+        }
+    }
+    Ok(totals)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,8 +179,8 @@ enum Pass {
 }
 
 struct Migration {
-    source: Source,
-    target: Target,
+    sources: Routed<Source>,
+    targets: Routed<Target>,
     /// The destination's database for each of the source's that can be copied.
     databases: BTreeMap<u32, Space>,
     bar: ProgressBar,
@@ -171,13 +194,14 @@ impl Migration {
     fn open(url: &RedisUrl, arguments: &MigrationArguments, connection: &ConnectArguments) -> Result<Self, Failure> {
         let connector = connection.connector()?;
         let client = connector.connect(Timeouts::default()).map_err(TargetError::from)?;
-        let mut target = Target::new(connector, client)?;
-        if !target.keyspace().is_skink().map_err(Failure::Destination)? {
+        let mut targets = Target::open(connector, client)?;
+        if !targets.current().keyspace().is_skink().map_err(Failure::Destination)? {
             return Err(Failure::Usage("--connect must name a Skink server, and --from the Redis server".into()));
         }
-        let mut source = Source::open(url, arguments, target.max_value_len())?;
-        let sizes = source.sizes()?;
-        let databases = match (url.database, connection.connect.database()) {
+        let mut sources = Source::open(url, arguments, target::max_value_len(&mut targets))?;
+        check_slots(&mut sources)?;
+        let sizes = total_sizes(&mut sources)?;
+        let mut databases: BTreeMap<u32, Space> = match (url.database, connection.connect.database()) {
             (None, None) => (0..).zip(Space::databases()).collect(),
             (Some(from), to) => to.or(Space::database(from.into())).map(|to| (from, to)).into_iter().collect(),
             (None, Some(to)) if sizes.keys().all(|from| *from == u32::from(to.get())) => {
@@ -190,7 +214,16 @@ impl Migration {
                 )));
             }
         };
-        if !arguments.replace {
+        if targets.current().is_shard() {
+            databases.retain(|_, to| *to == Space::DEFAULT);
+            if let Some(from) = sizes.keys().find(|from| !databases.contains_key(from)) {
+                return Err(Failure::Usage(format!(
+                    "the source has keys in database {from}, but shards have only database 0; to copy one database, \
+                     end the source's URL with its number, and the destination's with /0"
+                )));
+            }
+        }
+        for target in targets.all().iter_mut().filter(|_| !arguments.replace) {
             for database in databases.values() {
                 target.select(*database)?;
                 let size = target.keyspace().size().map_err(Failure::Destination)?;
@@ -203,19 +236,41 @@ impl Migration {
                 }
             }
         }
-        let skew_ms = source.now_ms()?.abs_diff(target.now_ms());
+        let skew_ms = sources.current().now_ms()?.abs_diff(targets.current().now_ms());
         if skew_ms >= CLOCK_TOLERANCE_MS {
             report::warn(&format!("the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"));
         }
         Ok(Migration {
-            source,
-            target,
+            sources,
+            targets,
             databases,
             bar: ProgressBar::hidden(),
             hasher: RandomState::new(),
             differences: 0,
             uncopied: 0,
         })
+    }
+
+    /// Runs the three passes. Returns the number of keys that both sides have.
+    fn run(&mut self, keeps_extra_keys: bool) -> Result<u64, Failure> {
+        self.pass(Pass::Copy)?;
+        self.pass(Pass::Compare)?;
+        let (shared, kept) = self.sweep(keeps_extra_keys)?;
+        self.bar.finish_and_clear();
+        if kept > 0 {
+            report::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
+        }
+        self.check_writers().map(|()| shared)
+    }
+
+    fn check_writers(&mut self) -> Result<(), Failure> {
+        Ok(self.sources.all().iter_mut().try_for_each(|source| source.keyspace().check_writers())?)
+    }
+
+    /// Selects a database at all shards of the destination.
+    fn select(&mut self, database: Space) -> Result<(), Failure> {
+        (0..self.targets.all().len())
+            .try_for_each(|shard| self.retry(|this| Ok(this.targets.choose(shard).select(database)?)))
     }
 
     /// Runs a step, and repeats it on the next server while the destination is unavailable.
@@ -227,19 +282,19 @@ impl Migration {
             }
             std::thread::sleep(RETRY_PAUSE);
             // If no server answers, the next attempt fails too.
-            drop(self.target.fail_over());
+            drop(self.targets.current().fail_over());
         }
         step(self)
     }
 
     /// Sends requests that can be repeated to the destination.
     fn ask<T>(&mut self, mut step: impl FnMut(Keyspace<'_>) -> Result<T, PageError>) -> Result<T, Failure> {
-        self.retry(|this| step(this.target.keyspace()).map_err(Failure::Destination))
+        self.retry(|this| step(this.targets.current().keyspace()).map_err(Failure::Destination))
     }
 
     /// Starts a progress bar, and returns the sizes of the source's databases.
     fn begin(&mut self, label: &'static str) -> Result<BTreeMap<u32, u64>, Failure> {
-        let sizes = self.source.sizes()?;
+        let sizes = total_sizes(&mut self.sources)?;
         self.bar.finish_and_clear();
         self.bar = progress::bar(label, Unit::Keys, Some(sizes.values().copied().fold(0, u64::saturating_add)));
         Ok(sizes)
@@ -261,7 +316,7 @@ impl Migration {
                 format!("not copied: {reason}")
             }
             Difference::Mismatch(what) => {
-                self.source.keyspace().check_writers()?;
+                self.sources.current().keyspace().check_writers()?;
                 what
             }
         };
@@ -274,22 +329,34 @@ impl Migration {
         for (from, size) in self.begin(if pass == Pass::Copy { "copying" } else { "comparing" })? {
             let to = self.databases.get(&from).copied();
             match to {
-                Some(to) => self.retry(|this| Ok(this.target.select(to)?))?,
+                Some(to) => self.select(to)?,
                 None if pass == Pass::Copy => continue,
                 None => {}
             }
-            self.source.select(from)?;
-            let mut scan = Scan::new(size);
-            while let Some(keys) = self.source.keyspace().scan(&mut scan)? {
-                for infos in groups(&self.source.keyspace().describe(&keys)?, GROUP_BYTES, KeyInfo::small_bytes) {
-                    match pass {
-                        Pass::Copy => self.copy(from, infos)?,
-                        Pass::Compare if to.is_some() => self.compare(from, infos)?,
-                        Pass::Compare => {
-                            let reason = "Skink has databases 0 to 15; name a database in both URLs";
-                            for info in infos {
-                                self.report(from, &info.key, Difference::NotCopied(reason.into()))?;
-                            }
+            for shard in 0..self.sources.all().len() {
+                self.sources.choose(shard).select(from)?;
+                let mut scan = Scan::new(size);
+                while let Some(keys) = self.sources.current().keyspace().scan(&mut scan)? {
+                    self.visit(pass, from, &keys)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies or compares keys of the source's current shard and database.
+    fn visit(&mut self, pass: Pass, from: u32, keys: &[Vec<u8>]) -> Result<(), Failure> {
+        let infos = self.sources.current().keyspace().describe(keys)?;
+        for (shard, infos) in self.targets.partition(infos, |info| &info.key) {
+            self.targets.choose(shard);
+            for infos in groups(&infos, GROUP_BYTES, KeyInfo::small_bytes) {
+                match pass {
+                    Pass::Copy => self.copy(from, infos)?,
+                    Pass::Compare if self.databases.contains_key(&from) => self.compare(from, infos)?,
+                    Pass::Compare => {
+                        let reason = "Skink has databases 0 to 15; name a database in both URLs";
+                        for info in infos {
+                            self.report(from, &info.key, Difference::NotCopied(reason.into()))?;
                         }
                     }
                 }
@@ -301,13 +368,13 @@ impl Migration {
     fn copy(&mut self, database: u32, infos: &[KeyInfo]) -> Result<(), Failure> {
         let mut batch = Batch::new();
         let mut others = Vec::new();
-        for (info, value) in infos.iter().zip(self.source.keyspace().read_small(infos)?) {
+        for (info, value) in infos.iter().zip(self.sources.current().keyspace().read_small(infos)?) {
             match value {
                 Some(value) => batch.push(row(info, value)),
                 None => others.push(info),
             }
         }
-        match self.retry(|this| Ok(this.target.write(&batch, &mut Writes::new(Existing::Replace))?)) {
+        match self.retry(|this| Ok(this.targets.current().write(&batch, &mut Writes::new(Existing::Replace))?)) {
             // Find out which key the destination rejects.
             Err(failure) if is_rejection(&failure) => others = infos.iter().collect(),
             Err(failure) => return Err(failure),
@@ -334,7 +401,7 @@ impl Migration {
         let mut held = Vec::new();
         let mut bytes = 0;
         let mut number = 0;
-        self.source.keyspace().read(info, &mut |mut value| {
+        self.sources.current().keyspace().read(info, &mut |mut value| {
             bytes += value.weight();
             if let Value::Part(part) = &mut value {
                 held.append(&mut part.elements);
@@ -349,7 +416,7 @@ impl Migration {
                 part.elements = std::mem::take(&mut held);
                 part.number = number;
             }
-            Ok(self.target.write(&vec![row(info, value)], &mut writes)?)
+            Ok(self.targets.current().write(&vec![row(info, value)], &mut writes)?)
         })
     }
 
@@ -358,7 +425,7 @@ impl Migration {
         let digests = |values: Vec<Option<Value>>| {
             Vec::from_iter(values.into_iter().map(|value| Some(Digest::default().with(&hasher, value?))))
         };
-        let originals = digests(self.source.keyspace().read_small(infos)?);
+        let originals = digests(self.sources.current().keyspace().read_small(infos)?);
         let copies = digests(self.ask(|mut target| target.read_small(infos))?);
         let expiries =
             self.ask(|mut target| target.pipeline(infos.iter().map(|info| vec![&b"PEXPIRETIME"[..], &info.key])))?;
@@ -379,7 +446,7 @@ impl Migration {
 
     fn has_expired(&mut self, info: &KeyInfo) -> Result<bool, PageError> {
         let Some(at_ms) = info.expires_at_ms else { return Ok(false) };
-        Ok(at_ms.saturating_sub(CLOCK_TOLERANCE_MS) <= self.source.now_ms()?)
+        Ok(at_ms.saturating_sub(CLOCK_TOLERANCE_MS) <= self.sources.current().now_ms()?)
     }
 
     /// Reads a key on both sides, and says how they differ.
@@ -396,7 +463,7 @@ impl Migration {
                 read => Ok(read.map(|()| digest)),
             }
         };
-        let original = match digest(self.source.keyspace(), info)? {
+        let original = match digest(self.sources.current().keyspace(), info)? {
             Ok(original) => original,
             Err(error) => return Ok(Some(Difference::NotCopied(error.to_string()))),
         };
@@ -428,8 +495,9 @@ impl Migration {
         let source_sizes = self.begin("finishing")?;
         let mut shared = 0;
         let mut kept = 0;
-        for (from, to) in self.databases.clone() {
-            self.retry(|this| Ok(this.target.select(to)?))?;
+        let shards = 0..self.targets.all().len();
+        for (shard, (from, to)) in Vec::from_iter(shards.flat_map(|shard| repeat(shard).zip(self.databases.clone()))) {
+            self.retry(|this| Ok(this.targets.choose(shard).select(to)?))?;
             let size = self.ask(|mut target| target.size())?;
             if size == 0 {
                 continue;
@@ -438,7 +506,7 @@ impl Migration {
             while let Some(keys) = self.ask(|mut target| target.scan(&mut scan))? {
                 let scanned = keys.len() as u64;
                 self.bar.inc(scanned);
-                let extra = if source_sizes.contains_key(&from) { self.source.missing_keys(from, keys)? } else { keys };
+                let extra = if source_sizes.contains_key(&from) { self.missing_keys(from, keys)? } else { keys };
                 shared += scanned - extra.len() as u64;
                 for info in self.ask(|mut target| target.describe(&extra))? {
                     if is_staging_key(&info.key) {
@@ -458,6 +526,15 @@ impl Migration {
             }
         }
         Ok((shared, kept))
+    }
+
+    /// Returns those of the keys that a database of the source does not have.
+    fn missing_keys(&mut self, database: u32, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, PageError> {
+        let mut missing = Vec::new();
+        for (shard, keys) in self.sources.partition(keys, Vec::as_slice) {
+            missing.extend(self.sources.choose(shard).missing_keys(database, keys)?);
+        }
+        Ok(missing)
     }
 }
 

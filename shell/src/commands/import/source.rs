@@ -1,13 +1,17 @@
-//! The Redis server that `skink import --from` reads: what kind it is, and its databases.
+//! The Redis server that `skink import --from` reads, or each primary of a Redis Cluster: what kind it is, and its
+//! databases.
 
 use super::keyspace::Keyspace;
+use super::routed::{Routed, confirm};
 use super::writers::{MAX_DATABASES, WriterDetector};
+use crate::client::shards::{self, ListError, Shard};
 use crate::client::{AccessArguments, Client, ClientError, Connector, ErrorCode, RedisUrl, Reply, Timeouts};
 use crate::config::cli::MigrationArguments;
 use crate::dump::pages::PageError::{Refused, Unexpected, Unsupported};
 use crate::dump::pages::{self, PageError};
 use crate::terminal::report;
-use std::collections::BTreeMap;
+use skink_engine::key::slot::Slot;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 /// A connection to the source. Only reads are sent on it.
@@ -19,11 +23,17 @@ pub struct Source {
     only: Option<u32>,
     selected: u32,
     detector: WriterDetector,
+    /// The slots of a primary in a Redis Cluster.
+    slots: Option<Vec<Slot>>,
 }
 
 impl Source {
     /// Connects with the source's own credentials, checks that it can be copied, and warns of what stays behind.
-    pub fn open(url: &RedisUrl, arguments: &MigrationArguments, max_value_len: usize) -> Result<Source, PageError> {
+    pub fn open(
+        url: &RedisUrl,
+        arguments: &MigrationArguments,
+        max_value_len: usize,
+    ) -> Result<Routed<Source>, PageError> {
         let access = AccessArguments {
             user: None,
             password_file: arguments.from_password_file.clone(),
@@ -32,11 +42,30 @@ impl Source {
             tls_key: arguments.from_tls_key.clone(),
         };
         let connector = Connector::new(&url.server, &access).map_err(|error| with_source_options(&error))?;
+        let connect = |connector: &Connector| Source::connect(connector, url.database, max_value_len);
+        let mut first = connect(&connector)?;
+        let seed = first.client.address().to_string();
+        let mut sources = if first.client.is_cluster() {
+            let open = |shard: &Shard| {
+                let unserved = || Refused(format!("no primary has slots {}; repair the cluster first", shard.ranges()));
+                let primary = shard.servers.get(..1).ok_or_else(unserved)?;
+                let source = connect(&connector.named_by(&seed, primary))?;
+                Ok::<_, PageError>(Source { slots: Some(shard.slots.clone()), ..source })
+            };
+            Routed::open(&shards::list(&mut first.client).map_err(unlisted)?, open)?
+        } else {
+            Routed::single(first)
+        };
+        let mut warned = BTreeSet::new();
+        sources.all().iter().flat_map(Source::warnings).filter(|text| warned.insert(*text)).for_each(report::warn);
+        Ok(sources)
+    }
+
+    fn connect(connector: &Connector, only: Option<u32>, max_value_len: usize) -> Result<Source, PageError> {
         let client = connector.connect(Timeouts::default()).map_err(|error| match error {
             ClientError::NothingListens { address } => Refused(format!("no server is listening on {address}")),
             error => with_source_options(&error),
         })?;
-        let only = url.database;
         let mut source = Source {
             client,
             max_value_len,
@@ -44,11 +73,11 @@ impl Source {
             only,
             selected: 0,
             detector: WriterDetector::default(),
+            slots: None,
         };
         source.check_kind()?;
         source.has_field_expiry = source.keyspace().knows(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""])?;
         source.detector = WriterDetector::new(source.keyspace().info()?, only);
-        source.warn();
         Ok(source)
     }
 
@@ -56,10 +85,6 @@ impl Source {
         let mut server = self.keyspace();
         let reason = match &pages::text(&server.request(&[b"HELLO", b"3"])?, "mode")?[..] {
             b"sentinel" => "it is a Sentinel; name its master, which SENTINEL GET-MASTER-ADDR-BY-NAME returns",
-            b"cluster" => {
-                "it is a node of a Redis Cluster, and has only some of the keys; load each master's RDB file into a \
-                 standalone Redis, and import those in turn with --replace"
-            }
             // The destination is a Skink server, so this also rules out a copy of a cluster onto itself.
             _ if server.is_skink()? => {
                 "it is a Skink server, perhaps the same as the destination; to copy between two clusters, run `skink \
@@ -73,7 +98,14 @@ impl Source {
         Err(Unsupported(reason.into()))
     }
 
-    fn warn(&self) {
+    /// Returns whether a primary of a Redis Cluster has failed over, or a slot has moved or is moving.
+    pub fn has_changed_slots(&mut self) -> Result<bool, PageError> {
+        let Some(slots) = &self.slots else { return Ok(false) };
+        let own = confirm(&mut self.client, slots).map_err(unlisted)?;
+        Ok(own.is_none_or(|own| own.servers.first().is_none_or(|primary| primary != self.client.address())))
+    }
+
+    fn warnings(&self) -> impl Iterator<Item = &'static str> + use<> {
         let info = self.detector.info();
         let warnings = [
             (!info.counts_changes(), "the source refuses INFO persistence, so a writer may go unnoticed"),
@@ -88,11 +120,7 @@ impl Source {
                 "other databases of the source have keys too; to copy all, remove the number from the URL",
             ),
         ];
-        for (applies, text) in warnings {
-            if applies {
-                report::warn(text);
-            }
-        }
+        warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text))
     }
 
     /// Returns a reader of the selected database.
@@ -149,6 +177,10 @@ impl Source {
         let exists = |reply: &Reply| matches!(reply, Reply::Status(name) if name != "none");
         Ok(keys.into_iter().zip(types).filter(|(_, reply)| !exists(reply)).map(|(key, _)| key).collect())
     }
+}
+
+fn unlisted(error: ListError) -> PageError {
+    if let ListError::Client(error) = error { error.into() } else { Refused(error.to_string()) }
 }
 
 /// Makes the advice in a connection error name the source's options instead of the destination's.

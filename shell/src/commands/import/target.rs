@@ -1,10 +1,15 @@
-//! The server that an import writes to. Reads move to the next server after a failure; writes are never resent.
+//! The cluster or shard that an import writes to.
+//!
+//! Reads move to the next server after a failure; writes are never resent.
 
 use super::keyspace::Keyspace;
+use super::routed::{Routed, confirm};
 use super::writes::Writes;
+use crate::client::info::Info;
+use crate::client::shards::{self, Coverage, ListError, Shard};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::dump::Record;
-use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
+use skink_engine::command::{DEFAULT_MAX_VALUE_LEN, ShardState};
 use skink_engine::key::Space;
 use std::time::Instant;
 use thiserror::Error;
@@ -25,6 +30,17 @@ pub enum TargetError {
         request: String,
         /// The reply.
         reply: Reply,
+    },
+    /// The shards cannot be listed.
+    #[error("cannot find the shards: {0}")]
+    Shards(#[from] ListError),
+    /// A shard cannot take its keys.
+    #[error("the shard with slots {slots} is unavailable: {reason}; run skink status")]
+    Shard {
+        /// Its slots, as ranges.
+        slots: String,
+        /// What is wrong with it.
+        reason: String,
     },
     /// A collection's staging key has not stayed as this import left it.
     #[error("line {line}: another client changed or deleted the unfinished collection; run one import at a time")]
@@ -49,14 +65,29 @@ pub enum TargetError {
 pub struct Target {
     connector: Connector,
     client: Client,
+    is_shard: bool,
     max_value_len: usize,
     /// The server's clock in milliseconds since the Unix epoch, and when it was read. The local clock may be wrong.
     clock: (u64, Instant),
 }
 
 impl Target {
+    /// Connects to all shards, if `client` is connected to one of them. Each must be serving.
+    pub fn open(connector: Connector, mut client: Client) -> Result<Routed<Target>, TargetError> {
+        let listed = match Coverage::ask(&mut client)? {
+            Coverage::All => return Ok(Routed::single(Target::new(connector, client, false)?)),
+            Coverage::Shard(_) | Coverage::Unknown => shards::list(&mut client)?,
+        };
+        Routed::open(&listed, |shard| {
+            let unavailable = |reason| TargetError::Shard { slots: shard.ranges(), reason };
+            let connector = connector.named_by(client.address(), &shard.servers);
+            let client = connect_to_shard(&connector, shard).map_err(unavailable)?;
+            Target::new(connector, client, true)
+        })
+    }
+
     /// Asks the server for its time and its limit on values. A user who may not ask gets the default limit.
-    pub fn new(connector: Connector, mut client: Client) -> Result<Target, TargetError> {
+    fn new(connector: Connector, mut client: Client, is_shard: bool) -> Result<Target, TargetError> {
         let reply = connector.read(&mut client, &[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let limit = match &reply {
             Reply::Map(settings) => settings.first().and_then(|(_, value)| value.number()),
@@ -67,12 +98,12 @@ impl Target {
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
-        Ok(Target { connector, client, max_value_len, clock: (now_ms, Instant::now()) })
+        Ok(Target { connector, client, is_shard, max_value_len, clock: (now_ms, Instant::now()) })
     }
 
-    /// Returns the longest value that the server accepts, in bytes.
-    pub fn max_value_len(&self) -> usize {
-        self.max_value_len
+    /// Returns whether this may be a shard, which has only database 0 and refuses keys of several slots.
+    pub fn is_shard(&self) -> bool {
+        self.is_shard
     }
 
     /// Selects the database of the following batches, also for a connection to the next server.
@@ -111,15 +142,16 @@ impl Target {
     pub fn check_absent(&mut self, mut batch: Batch) -> Result<(), TargetError> {
         let now_ms = self.now_ms();
         batch.retain(|(_, record)| record.value.is_first() && !record.has_expired(now_ms));
-        if batch.is_empty() || !self.any_exists(&batch)? {
+        if batch.is_empty() || !self.is_shard && !self.any_exists(&batch)? {
             return Ok(());
         }
-        for entry @ (line, record) in &batch {
-            if self.any_exists(std::slice::from_ref(entry))? {
-                return Err(TargetError::Exists { line: *line, key: record.key.clone() });
-            }
-        }
-        Ok(())
+        let requests = || batch.iter().map(|(_, record)| vec![b"EXISTS".as_slice(), &record.key]);
+        let replies = self.connector.read_with(&mut self.client, |client| client.pipeline(requests()))?;
+        batch.into_iter().zip(replies).try_for_each(|((line, record), reply)| match reply {
+            Reply::Integer(0) => Ok(()),
+            Reply::Integer(_) => Err(TargetError::Exists { line, key: record.key }),
+            reply => Err(refused("EXISTS", reply)),
+        })
     }
 
     fn any_exists(&mut self, records: &[(u64, Record)]) -> Result<bool, TargetError> {
@@ -137,6 +169,31 @@ impl Target {
         batch.iter().try_for_each(|(line, record)| writes.add(&mut self.client, *line, record, now_ms))?;
         writes.flush(&mut self.client)
     }
+}
+
+/// Connects to a server that confirms the shard's slots. The error is the last server's.
+fn connect_to_shard(connector: &Connector, shard: &Shard) -> Result<Client, String> {
+    let mut result = Err("no server is known".to_string());
+    let impatient = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
+    for (address, access) in connector.servers() {
+        result = result.or_else(|_| {
+            let mut client = Client::connect_as(access, address, impatient).map_err(|error| error.to_string())?;
+            let state = Info::ask(&mut client).map(|info| info.shard_state()).unwrap_or_default();
+            if state != ShardState::Active {
+                return Err(format!("it is {} in a split", state.name()));
+            }
+            let own = confirm(&mut client, &shard.slots).map_err(|error| format!("at {address}, {error}"))?;
+            own.ok_or_else(|| format!("{address} has other slots; check the shard map"))?;
+            client.set_timeouts(Timeouts::default()).map_err(|error| error.to_string())?;
+            Ok(client)
+        });
+    }
+    result
+}
+
+/// Returns the longest value that all shards accept, in bytes.
+pub fn max_value_len(targets: &mut Routed<Target>) -> usize {
+    targets.all().iter().map(|target| target.max_value_len).min().unwrap_or(DEFAULT_MAX_VALUE_LEN)
 }
 
 pub fn refused(request: &str, reply: Reply) -> TargetError {

@@ -13,13 +13,15 @@ use crate::client::{Client, Reply};
 use crate::config::cli::Existing;
 use crate::dump::{CHUNK_WEIGHT, Part, Rebuild, Record, Request, Value, owned, weight};
 use skink_engine::command::MAX_V7_KEY_LEN;
+use skink_engine::key::slot::Slot;
 use skink_engine::key::{Space, ValueType};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 /// A staging key expires after one to two times this long, which is a day.
 const STAGING_MS: u64 = 24 * 3_600_000;
-/// In the name of a staging key, this precedes the eight digits of the checksum.
+/// In the name of a staging key, this precedes the eight characters of the checksum.
 const STAGING_INFIX: &str = ":skink-import:";
 /// The pipeline is flushed at this many requests, so that their replies fit in the connection's buffers.
 const MAX_REQUESTS: usize = 4000;
@@ -50,8 +52,8 @@ pub struct Writes {
     existing: Existing,
     /// The requests that have not been sent, each with the line of its row.
     queue: Vec<(Request, Meaning, u64)>,
-    /// The unfinished collection of each database, and the expiry of its staging key.
-    staged: BTreeMap<Space, (Rebuild, u64)>,
+    /// The unfinished collections by database and key, each with the expiry of its staging key.
+    staged: BTreeMap<(Space, Vec<u8>), (Rebuild, u64)>,
     pub totals: Totals,
 }
 
@@ -88,10 +90,10 @@ impl Writes {
         part: &Part,
         now_ms: u64,
     ) -> Result<(), TargetError> {
-        let database = record.database.unwrap_or_default();
-        let staging = staging_key(&record.key);
+        let collection = (record.database.unwrap_or_default(), record.key.clone());
+        let staging = staging_key(&record.key, client.is_cluster());
         let start = || (Rebuild::default(), now_ms + STAGING_MS + RandomState::new().hash_one(line) % STAGING_MS);
-        let (mut rebuild, owner) = self.staged.remove(&database).unwrap_or_else(start);
+        let (mut rebuild, owner) = self.staged.remove(&collection).unwrap_or_else(start);
         let chunks: Vec<_> = groups(&part.elements, CHUNK_WEIGHT as u64, |element| weight(element) as u64).collect();
         for (index, chunk) in chunks.iter().enumerate() {
             if self.queue.len() >= MAX_REQUESTS {
@@ -115,7 +117,7 @@ impl Writes {
             self.flush(client)?;
             self.publish(Vec::new(), line, record, &staging);
         } else {
-            self.staged.insert(database, (rebuild, owner));
+            self.staged.insert(collection, (rebuild, owner));
         }
         Ok(())
     }
@@ -168,13 +170,54 @@ impl Writes {
 }
 
 /// The name starts with the key, so that a permission for a prefix covers it. Every cluster version accepts it.
-fn staging_key(key: &[u8]) -> Vec<u8> {
+///
+/// With `keeps_slot`, the last four characters give it the key's slot. A hash tag could not: it would have no effect
+/// after `{}`, for example.
+fn staging_key(key: &[u8], keeps_slot: bool) -> Vec<u8> {
     let suffix = format!("{STAGING_INFIX}{:08x}", crc32fast::hash(key));
-    [&key[..key.len().min(MAX_V7_KEY_LEN - suffix.len())], suffix.as_bytes()].concat()
+    let mut name = [&key[..key.len().min(MAX_V7_KEY_LEN - suffix.len())], suffix.as_bytes()].concat();
+    if keeps_slot {
+        // The hash is linear: slot(start + ending) = slot(start + zeros) ^ slot(ending).
+        let start = name.len() - 4;
+        name[start..].fill(0);
+        let ending = ENDINGS[usize::from(Slot::of(&name).get() ^ Slot::of(key).get())];
+        name[start..].copy_from_slice(&ending);
+    }
+    name
 }
+
+/// For each slot, four letters or digits that hash to it.
+static ENDINGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
+    const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+    let mut endings = BTreeMap::new();
+    for number in 0..DIGITS.len().pow(4) {
+        let ending = [0, 1, 2, 3].map(|place| DIGITS[number / DIGITS.len().pow(place) % DIGITS.len()]);
+        endings.entry(Slot::of(&ending)).or_insert(ending);
+        if endings.len() == usize::from(Slot::COUNT) {
+            break;
+        }
+    }
+    endings.into_values().collect()
+});
 
 /// Returns whether [`staging_key`] can have made this name. The checksum of a shortened key cannot be verified.
 pub fn is_staging_key(name: &[u8]) -> bool {
     let key = name[..name.len().saturating_sub(8)].strip_suffix(STAGING_INFIX.as_bytes());
-    key.is_some_and(|key| name.len() == MAX_V7_KEY_LEN || staging_key(key) == name)
+    key.is_some_and(|key| name.len() == MAX_V7_KEY_LEN || [false, true].iter().any(|it| staging_key(key, *it) == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ENDINGS, MAX_V7_KEY_LEN, Slot, is_staging_key, staging_key};
+
+    #[test]
+    fn staging_key_has_the_slot_of_its_key() {
+        assert!(ENDINGS.iter().map(|ending| Slot::of(ending)).eq(Slot::all()));
+        let long = "k".repeat(MAX_V7_KEY_LEN);
+        for key in ["", "a", "{a}b", "a{}b", "a{b", "a}b", &format!("{long}{{a}}"), &format!("{{{long}}}")] {
+            let name = staging_key(key.as_bytes(), true);
+            assert_eq!(Slot::of(&name), Slot::of(key.as_bytes()), "{key:.20}");
+            assert!(is_staging_key(&name) && name.len() <= MAX_V7_KEY_LEN, "{key:.20}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Finds out which replica and version is behind each client address. Replicas do not know this about each other.
 
 use crate::client::info::Info;
+use crate::client::shards::ShardName;
 use crate::client::{Access, Client, Connector, Reply, Timeouts};
 use crate::terminal::sanitize::sanitize;
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ pub(super) struct Server {
 pub(super) struct Identity {
     pub(super) replica: u64,
     pub(super) version: String,
+    /// Each shard numbers its own replicas.
+    pub(super) shard: Option<ShardName>,
     /// The member list in the server's settings, by replica number. Empty if the user may not read it.
     pub(super) peer_addresses: BTreeMap<u64, String>,
 }
@@ -40,5 +43,10 @@ fn ask(address: &str, access: &Access, timeouts: Timeouts) -> Result<Identity, S
         _ => String::new(),
     };
     let member = |text: &str| text.split_once('=').and_then(|(number, at)| Some((number.parse().ok()?, at.into())));
-    Ok(Identity { replica, version, peer_addresses: members.split(',').filter_map(member).collect() })
+    Ok(Identity {
+        replica,
+        version,
+        shard: info.shard(),
+        peer_addresses: members.split(',').filter_map(member).collect(),
+    })
 }

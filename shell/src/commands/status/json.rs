@@ -2,19 +2,40 @@
 
 use super::Snapshot;
 use super::identity::{Identity, Server};
+use super::shards::Polled;
 use crate::client::recovery::Recovery;
 use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::terminal::numbers::json_integer;
 use serde_json::{Value, json};
 
-/// Formats the status as one line. Without a snapshot, no server reported the status, and `error` says why.
-pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: &[Server]) -> String {
+/// Formats the status as one line. `shards` is empty unless the given servers belong to one, and then includes `own`.
+pub(super) fn line(own: &Polled, shards: &[&Polled]) -> String {
+    let mut document = cluster(own);
+    if !shards.is_empty() {
+        document["healthy"] = shards.iter().all(|shard| shard.is_healthy()).into();
+        document["shards"] = shards.iter().map(|polled| shard(polled)).collect();
+    }
+    format!("{document}\n")
+}
+
+fn shard(polled: &Polled) -> Value {
+    let snapshot = polled.snapshot.as_ref().ok();
+    let mut document = cluster(polled);
+    document["name"] = json!(snapshot.and_then(|snapshot| Some(&snapshot.shard.as_ref()?.name)));
+    document["slots"] = json!(Some(&polled.slots).filter(|slots| !slots.is_empty()));
+    document["shard_state"] = json!(snapshot.map(|snapshot| snapshot.shard_state.name()));
+    document["keys"] = json!(snapshot.map(|snapshot| json_integer(snapshot.keys)));
+    document
+}
+
+fn cluster(Polled { snapshot, servers, .. }: &Polled) -> Value {
+    let (snapshot, error) = (snapshot.as_ref().ok(), snapshot.as_ref().err());
     let replicas =
         snapshot.iter().flat_map(|snapshot| snapshot.replicas.iter().map(|row| replica(row, snapshot, servers)));
-    let document = json!({
+    let mut document = json!({
         "healthy": snapshot.is_some_and(Snapshot::is_healthy),
         "safe_to_stop": snapshot.is_some_and(|snapshot| snapshot.stop_safety.is_ok()),
-        "unsafe_to_stop_reason": snapshot.map_or(error.as_ref(), |snapshot| snapshot.stop_safety.as_ref().err()),
+        "unsafe_to_stop_reason": snapshot.map_or(error, |snapshot| snapshot.stop_safety.as_ref().err()),
         "cluster_version": snapshot.and_then(|snapshot| snapshot.cluster_version),
         "upgrade_pending": snapshot.map(|snapshot| snapshot.is_upgrade_pending),
         "source": snapshot.map(|snapshot| &snapshot.address),
@@ -24,11 +45,18 @@ pub(super) fn line(snapshot: Option<&Snapshot>, error: Option<String>, servers: 
         "restorable": snapshot.iter().flat_map(|snapshot| &snapshot.restorable).map(range).collect::<Value>(),
         "servers": servers.iter().map(server).collect::<Value>(),
     });
-    format!("{document}\n")
+    if let Some(state) = snapshot.map(|snapshot| snapshot.shard_state)
+        && let Some(split) = state.split()
+    {
+        document["shard_state"] = state.name().into();
+        document["shard_split"] = split.to_string().into();
+    }
+    document
 }
 
 fn replica(row: &ReplicaRow, snapshot: &Snapshot, servers: &[Server]) -> Value {
     let identified = || servers.iter().filter_map(|server| Some((&server.address, server.identity.as_ref().ok()?)));
+    let identified = || identified().filter(|(_, identity)| identity.shard == snapshot.shard);
     let (address, identity) = identified().find(|(_, identity)| identity.replica == row.replica).unzip();
     let recovery = snapshot.recoveries.iter().find(|(recovering, _)| Some(recovering) == address);
     json!({
@@ -74,7 +102,7 @@ fn server(Server { address, identity }: &Server) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::{AlarmRow, Identity, Server, Snapshot, Value, json, line};
+    use super::{AlarmRow, Identity, Polled, Server, Snapshot, Value, json, line};
     use crate::client::recovery::tests::recovery;
     use crate::client::show::tests::replica;
 
@@ -89,10 +117,14 @@ mod tests {
             stop_safety: Ok(()),
             cluster_version: Some(7),
             is_upgrade_pending: false,
+            shard: None,
+            shard_state: Default::default(),
+            keys: 0,
             recoveries: vec![("b:1".into(), recovery(&[("state", "catching up"), ("left_batches", "3")]).unwrap())],
         };
-        let identity = Ok(Identity { replica: 2, version: "9".into(), peer_addresses: [].into() });
-        let text = line(Some(&snapshot), None, &[Server { address: "b:1".into(), identity }]);
+        let identity = Ok(Identity { replica: 2, version: "9".into(), shard: None, peer_addresses: [].into() });
+        let servers = vec![Server { address: "b:1".into(), identity }];
+        let text = line(&Polled { slots: String::new(), addresses: Vec::new(), snapshot: Ok(snapshot), servers }, &[]);
         let status: Value = serde_json::from_str(&text).unwrap();
         let (first, second) = (&status["replicas"][0], &status["replicas"][1]);
         assert_eq!([&first["decided"], &second["decided"]], [&json!((1_u64 << 53) - 1), &json!("9007199254740992")]);

@@ -1,10 +1,13 @@
 //! Formats the status as a table, or as machine-readable lines.
 
+use super::shards::Polled;
 use super::{Snapshot, stop_safety};
 use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::commands::upgrade;
+use crate::terminal::progress;
+use crate::terminal::sanitize::sanitize;
 use crate::terminal::table::{self, Column};
-use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE};
+use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, ShardState};
 use std::fmt::Write;
 
 const COLUMNS: [Column; 8] = [
@@ -59,6 +62,15 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
         let advice = if version < ClusterVersion::OLDEST.into() { FINALIZE_ADVICE } else { upgrade::ADVICE };
         let _ = writeln!(text, "upgrade unfinished at cluster version {version}; {advice}");
     }
+    let meaning = match snapshot.shard_state {
+        ShardState::Active => "",
+        ShardState::Retired(_) => "it refuses data requests until skink split finish or skink split cancel",
+        ShardState::Replaced(_) => "its slots belong to new shards, to which it redirects its clients",
+        ShardState::Pending(_) => "it refuses data requests until skink split finish",
+    };
+    if let Some(split) = snapshot.shard_state.split() {
+        let _ = writeln!(text, "the cluster is {} in split {split}: {meaning}", snapshot.shard_state.name());
+    }
     text.push_str(&stop_safety::line(&snapshot.stop_safety));
     let _ = writeln!(text, "{}", summary(snapshot));
     text
@@ -85,7 +97,48 @@ pub(super) fn lines(snapshot: &Snapshot) -> String {
     {
         let _ = writeln!(text, "upgrade=pending cluster_version={version}");
     }
+    if let Some(split) = snapshot.shard_state.split() {
+        let _ = writeln!(text, "shard_state={} shard_split={split}", snapshot.shard_state.name());
+    }
     text
+}
+
+/// Formats a heading and a [`table`](fn@table) for each shard, and a summary line.
+pub(super) fn shard_tables(shards: &[&Polled]) -> String {
+    let mut text = String::new();
+    for Polled { slots, addresses, snapshot, .. } in shards {
+        let _ = match snapshot {
+            Ok(snapshot @ Snapshot { keys, .. }) => {
+                let (name, keys, addresses) = (name(snapshot), progress::keys(*keys), addresses.join(","));
+                writeln!(text, "shard {name}: slots {slots}, {keys}, at {addresses}\n{}", table(snapshot))
+            }
+            Err(error) if slots.is_empty() => writeln!(text, "{}\n", sanitize(error)),
+            Err(error) => writeln!(text, "shard with slots {slots}: {}\n", sanitize(error)),
+        };
+    }
+    if shards.iter().all(|shard| !shard.slots.is_empty()) {
+        let healthy = shards.iter().filter(|shard| shard.is_healthy()).count();
+        let _ = writeln!(text, "healthy shards: {healthy} of {}", shards.len());
+    }
+    text
+}
+
+/// Formats a line for each shard, followed by its [`lines`]. The first field of each is the shard's name, if known.
+pub(super) fn shard_lines(shards: &[&Polled]) -> String {
+    let mut text = String::new();
+    for Polled { slots, snapshot, .. } in shards {
+        let Ok(snapshot) = snapshot else {
+            let _ = writeln!(text, "shard= slots={slots} reachable=false");
+            continue;
+        };
+        let first = format!("slots={slots} reachable=true keys={}\n", snapshot.keys);
+        text.extend((first + &lines(snapshot)).lines().map(|line| format!("shard={} {line}\n", name(snapshot))));
+    }
+    text
+}
+
+fn name(snapshot: &Snapshot) -> &str {
+    snapshot.shard.as_ref().map_or("", |shard| &shard.name)
 }
 
 fn summary(snapshot: &Snapshot) -> String {
@@ -97,7 +150,7 @@ fn summary(snapshot: &Snapshot) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{lines, table};
+    use super::{ShardState, lines, table};
     use crate::client::recovery::tests::recovery;
     use crate::client::show::tests::replica;
     use crate::commands::status::Snapshot;
@@ -115,6 +168,9 @@ mod tests {
             stop_safety: Err("replica 3 is catching up (lag 334)".into()),
             cluster_version: Some(7),
             is_upgrade_pending: false,
+            shard: None,
+            shard_state: ShardState::Active,
+            keys: 0,
         }
     }
 
@@ -134,6 +190,16 @@ not safe to stop a replica: replica 3 is catching up (lag 334)
         assert_eq!(table(&snapshot()), expected);
         let single = Snapshot { replicas: vec![replica(1, "single", "serving", 0)], ..snapshot() };
         assert!(table(&single).ends_with("\n1 of 1 replica is serving, according to 127.0.0.1:7379\n"));
+    }
+
+    #[test]
+    fn split_is_shown_and_is_not_healthy() {
+        let active = Snapshot { replicas: vec![replica(1, "single", "serving", 0)], ..snapshot() };
+        assert!(active.is_healthy());
+        let retired = Snapshot { shard_state: ShardState::Retired("a1".parse().unwrap()), ..active };
+        assert!(table(&retired).contains("\nthe cluster is retired in split 00000000000000a1: it refuses"));
+        assert!(lines(&retired).ends_with("\nshard_state=retired shard_split=00000000000000a1\n"));
+        assert!(!retired.is_healthy());
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::load::Load;
 use super::members::Members;
-use super::round::{PROBE, RECOVERY_TIMEOUT, Victim, check_probe, choose, poll_until, read_probe, write_probe};
+use super::round::{RECOVERY_TIMEOUT, Victim, check_probe, choose, poll_until, read_probe, write_probe};
 use super::screen::Screen;
 use crate::client::{Client, ClientError, Reply};
 use crate::commands::demo::report::ms;
@@ -36,7 +36,7 @@ pub fn play(
     poll_until("the replica took no checkpoint", RECOVERY_TIMEOUT, signal, || {
         Ok(matches!(client.request(&[b"CHECKPOINT"])?, Reply::Status(_)))
     })?;
-    let segment = segment_of_probe(&mut client)?;
+    let segment = segment_of(&mut client, &load.probe)?;
     screen.step("load", &load.pace.pauses().to_string());
     // The replica closes its connections when it restarts for the repair.
     let ask = |request: &[&[u8]]| match Client::connect(load.address(member), TIMEOUTS)
@@ -45,7 +45,7 @@ pub fn play(
         Err(error @ ClientError::Garbled { .. }) => Err(DemoError::from(error)),
         result => Ok(result.ok()),
     };
-    let is_readable = || ask(&[b"GET", PROBE])?.map_or(Ok(false), |reply| check_probe(reply, member, &written));
+    let is_readable = || ask(&[b"GET", &load.probe])?.map_or(Ok(false), |reply| check_probe(reply, member, &written));
     let mut flipped = None;
     // Compaction may have just copied the value to a new file.
     poll_until("the corruption was not detected", RECOVERY_TIMEOUT, signal, || {
@@ -54,7 +54,7 @@ pub fn play(
         Ok(flipped.is_some() && !is_readable()?)
     })?;
     let (file, started) = flipped.ok_or(DemoError::Panicked)?;
-    screen.step("flip a bit", &format!("in a value in {file} of replica {}; the load continues", member + 1));
+    screen.step("flip a bit", &format!("in a value in {file} of replica {}; the load continues", members.name(member)));
     screen.step("detected", &format!("the replica refuses to read that key, after {}", ms(started.elapsed())));
     poll_until("the segment was not repaired", RECOVERY_TIMEOUT, signal, || {
         let is_finished = |history: Reply| history.to_string().contains(&format!("(segment) finished: {segment:04}."));
@@ -67,9 +67,9 @@ pub fn play(
     Ok(repaired)
 }
 
-/// Returns the number of the segment that holds the probe key.
-fn segment_of_probe(client: &mut Client) -> Result<u16, DemoError> {
-    let reply = client.request(&[b"STATEMENT", &[b"EXPLAIN READ '", PROBE, b"'"].concat()])?.to_string();
+/// Returns the number of the segment that holds a key.
+fn segment_of(client: &mut Client, key: &[u8]) -> Result<u16, DemoError> {
+    let reply = client.request(&[b"STATEMENT", &[b"EXPLAIN READ '", key, b"'"].concat()])?.to_string();
     let number = reply.split_once("segment ").and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
     number.ok_or(DemoError::Unexpected { request: "EXPLAIN", reply })
 }

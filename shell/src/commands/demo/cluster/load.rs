@@ -2,12 +2,16 @@
 //!
 //! An unanswered write may have been executed. The client resends it to the next replica until it is acknowledged, and
 //! then retires the key; the ledger module explains why.
+//!
+//! Each shard has its own load. A client finds the shard of its keys by following `MOVED` from another one.
 
-use super::members::{MEMBERS, TIMEOUTS};
+use super::members::{MEMBERS, Members, TIMEOUTS};
 use super::pace::Pace;
+use crate::client::shards::redirection;
 use crate::client::{Client, ClientError, Reply};
 use crate::commands::demo::ledger::Ledger;
 use crate::commands::demo::{DemoError, is_late, is_not_ready};
+use skink_engine::key::slot::Slot;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,9 +22,13 @@ const BETWEEN_TRIES: Duration = Duration::from_millis(5);
 /// How long a client avoids its home replica after a failed write.
 const AWAY: Duration = Duration::from_secs(1);
 
-/// State shared by all clients.
+/// State shared by all clients of a cluster or shard.
 #[derive(Debug)]
 pub struct Load {
+    /// The shard's name, or empty.
+    pub shard: String,
+    /// A key of this cluster that the load never writes.
+    pub probe: Vec<u8>,
     addresses: Vec<String>,
     /// Whether each replica is ready for clients.
     is_up: [AtomicBool; MEMBERS],
@@ -44,10 +52,16 @@ impl Drop for EndOnDrop<'_> {
 }
 
 impl Load {
-    /// Creates a load for the replicas at `addresses`, which must all be up.
-    pub fn new(addresses: Vec<String>) -> Load {
+    /// Creates a load for the replicas, which must all be up.
+    pub fn new(members: &Members) -> Load {
+        let mut probe = b"demo:probe".to_vec();
+        while !members.slots.contains(Slot::of(&probe)) {
+            probe.push(b'+');
+        }
         Load {
-            addresses,
+            shard: members.shard.clone(),
+            probe,
+            addresses: members.addresses(),
             is_up: [const { AtomicBool::new(true) }; MEMBERS],
             is_alive: [const { AtomicBool::new(true) }; MEMBERS],
             pace: Pace::new(),
@@ -117,12 +131,14 @@ impl Load {
         EndOnDrop(self)
     }
 
-    /// Runs one client: writes its keys in a loop and records each send and acknowledgement in `ledger`.
+    /// Runs one client: writes its keys in a loop and records each send and acknowledgement in `ledger`. It
+    /// starts at this cluster, and may be redirected to any of `shards`.
     ///
     /// # Errors
     /// Fails if a write gets a permanent error or is not acknowledged in time.
-    pub fn write(&self, home: usize, mut ledger: Ledger) -> Result<Ledger, DemoError> {
-        let mut connection = Connection { load: self, home, next: home, away_until: Instant::now(), client: None };
+    pub fn write(&self, shards: &[Load], home: usize, mut ledger: Ledger) -> Result<Ledger, DemoError> {
+        let mut connection =
+            Connection { load: self, shards, home, next: home, away_until: Instant::now(), client: None };
         loop {
             let writable = ledger.writable();
             if writable.is_empty() {
@@ -165,6 +181,7 @@ enum Outcome {
 /// A client's connection, which fails over between replicas.
 struct Connection<'a> {
     load: &'a Load,
+    shards: &'a [Load],
     home: usize,
     /// The replica to try next.
     next: usize,
@@ -173,7 +190,13 @@ struct Connection<'a> {
     client: Option<(usize, Client)>,
 }
 
-impl Connection<'_> {
+impl<'a> Connection<'a> {
+    /// Returns the shard to which a reply redirects.
+    fn owner(&self, reply: &Reply) -> Option<&'a Load> {
+        let (_, address) = redirection(reply)?;
+        self.shards.iter().find(|shard| shard.addresses.contains(&address))
+    }
+
     /// Sends one write until it is acknowledged.
     fn set(&mut self, key: &[u8], value: &[u8]) -> Result<Outcome, DemoError> {
         let (began, mut was_in_doubt) = (Instant::now(), false);
@@ -195,6 +218,11 @@ impl Connection<'_> {
                     return Ok(Outcome::Acknowledged { was_in_doubt });
                 }
                 Ok(Reply::Error(error)) if is_not_ready(&error) || is_late(&error) => last = error,
+                Ok(reply) if let Some(owner) = self.owner(&reply) => {
+                    owner.pace.redirected.fetch_add(1, Ordering::Relaxed);
+                    (self.load, self.client, last) = (owner, None, reply.to_string());
+                    continue;
+                }
                 Ok(reply) => return Err(DemoError::Unexpected { request: "SET", reply: reply.to_string() }),
                 Err(error @ (ClientError::Garbled { .. } | ClientError::Refused { .. })) => return Err(error.into()),
                 Err(error) => last = error.to_string(),

@@ -1,9 +1,10 @@
-//! The three replica processes, which keep their ports and data directories across restarts.
+//! The three replica processes of the cluster or of a shard, which keep their ports and data directories across restarts.
 
 use crate::client::show::{self, ReplicaRow, ShowError};
 use crate::client::{Client, Timeouts};
 use crate::commands::demo::DemoError;
 use crate::commands::demo::server::{Place, Server};
+use skink_engine::key::slot::{Slot, SlotSet};
 use skink_server::statement::ShowTopic;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -19,10 +20,16 @@ pub const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), silen
 /// Listen ports. They lie below the ephemeral range, so that no outgoing connection can take the port of a replica that
 /// is down.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
+/// Each replica has a port for clients, peers, the console and Sentinel.
+const PORTS_PER_CLUSTER: usize = 4 * MEMBERS;
 
-/// The demo's replicas.
+/// The replicas of one cluster.
 #[derive(Debug)]
 pub struct Members {
+    /// The shard's name, or empty if the cluster is not a shard.
+    pub shard: String,
+    /// The slots of its keys.
+    pub slots: SlotSet,
     members: Vec<Member>,
 }
 
@@ -41,12 +48,40 @@ struct Member {
 }
 
 impl Members {
-    /// Starts a new three-replica cluster in `folder`, passing `options` to each replica.
+    /// Starts a new three-replica cluster in `folder`, or this many shards, passing `options` to each replica.
     ///
     /// # Errors
     /// Fails if a replica does not start.
-    pub fn start(folder: &Path, options: &[String]) -> Result<Members, DemoError> {
-        let ports = free_ports(4 * MEMBERS)?;
+    pub fn start_all(folder: &Path, shards: Option<u16>, options: &[String]) -> Result<Vec<Members>, DemoError> {
+        let ports = free_ports(PORTS_PER_CLUSTER * usize::from(shards.unwrap_or(1)))?;
+        let Some(count) = shards.map(u32::from) else {
+            return Ok(vec![Members::start(folder, String::new(), SlotSet::ALL, &ports, options)?]);
+        };
+        let first_slot = |index| index * u32::from(Slot::COUNT) / count;
+        let shards = ('a'..).zip(0..count).zip(ports.chunks(PORTS_PER_CLUSTER)).map(|((name, index), ports)| {
+            (name.to_string(), format!("{}-{}", first_slot(index), first_slot(index + 1) - 1), ports)
+        });
+        let entries = shards.clone().map(|(name, slots, ports)| {
+            let servers = Vec::from_iter(ports[..MEMBERS].iter().map(|port| format!("127.0.0.1:{port}")));
+            format!("[shards.{name}]\nslots = {slots:?}\nservers = {servers:?}\n")
+        });
+        let map = folder.join("shards.toml");
+        std::fs::write(&map, String::from_iter(entries)).map_err(DemoError::Map)?;
+        let start = |(name, slots, ports): (String, String, _)| {
+            let sharding = ["--shard", &name, "--shard-map", &map.to_string_lossy()].map(String::from);
+            let slots = slots.parse().expect("the range is valid");
+            Members::start(folder, name, slots, ports, &[options, &sharding].concat())
+        };
+        shards.map(start).collect()
+    }
+
+    fn start(
+        folder: &Path,
+        shard: String,
+        slots: SlotSet,
+        ports: &[u16],
+        options: &[String],
+    ) -> Result<Members, DemoError> {
         let (clients, others) = ports.split_at(MEMBERS);
         let (peers, others) = others.split_at(MEMBERS);
         let (consoles, sentinels) = others.split_at(MEMBERS);
@@ -67,10 +102,10 @@ impl Members {
                 ["--request-timeout-ms", &timeout],
             ];
             let arguments = arguments.concat().into_iter().map(str::to_string).chain(options.iter().cloned()).collect();
-            let place = Place::new(folder, &format!("replica-{number}"));
+            let place = Place::new(folder, &format!("replica-{shard}{number}"));
             Member { place, address, console, sentinel, arguments, server: None }
         };
-        let mut members = Members { members: clients.iter().enumerate().map(member).collect() };
+        let mut members = Members { members: clients.iter().enumerate().map(member).collect(), shard, slots };
         // Bootstrap needs every replica, so launch them all before waiting for any.
         for Member { place, arguments, server, .. } in &mut members.members {
             *server = Some(Server::launch(place, arguments)?);
@@ -79,6 +114,11 @@ impl Members {
             server.wait_until_ready()?;
         }
         Ok(members)
+    }
+
+    /// Returns a replica's number, after the name of its shard.
+    pub fn name(&self, member: usize) -> String {
+        format!("{}{}", self.shard, member + 1)
     }
 
     /// Returns the client address of each replica.

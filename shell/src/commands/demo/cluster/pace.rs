@@ -14,6 +14,8 @@ pub struct Pace {
     acknowledged: [AtomicU64; MEMBERS],
     /// Number of writes that were retried.
     pub retried: AtomicU64,
+    /// Number of writes that another shard sent here.
+    pub redirected: AtomicU64,
     /// Time of the latest acknowledgement, in microseconds since the start.
     last_us: AtomicU64,
     /// The longest gap between acknowledgements, and the longest write latency, since the last [`Pace::pauses`].
@@ -43,6 +45,7 @@ impl Pace {
             started: Instant::now(),
             acknowledged: Default::default(),
             retried: AtomicU64::new(0),
+            redirected: AtomicU64::new(0),
             last_us: AtomicU64::new(0),
             longest_pause_us: AtomicU64::new(0),
             longest_wait_us: AtomicU64::new(0),

@@ -21,8 +21,6 @@ const DOWNTIME: Duration = Duration::from_secs(3);
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A key that the load never writes.
-pub const PROBE: &[u8] = b"demo:probe";
 
 /// The replica to kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +66,7 @@ pub fn play(
     let (killed, decided_before) = choose(victim, members, signal)?;
     let number = killed + 1;
     screen.step("load", &load.pace.pauses().to_string());
-    screen.step(&format!("kill -9 {victim}"), &format!("replica {number}; the load continues"));
+    screen.step(&format!("kill -9 {victim}"), &format!("replica {}; the load continues", members.name(killed)));
     load.set_dead(killed);
     members.kill(killed)?;
     until(DOWNTIME, signal, is_failed)?;
@@ -124,7 +122,7 @@ pub fn choose(victim: Victim, members: &Members, signal: &AtomicUsize) -> Result
 pub fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsize) -> Result<(), DemoError> {
     poll_until("the probe was not acknowledged", RECOVERY_TIMEOUT, signal, || {
         let mut client = Client::connect(load.address(member), TIMEOUTS)?;
-        match client.request(&[b"SET", PROBE, value])? {
+        match client.request(&[b"SET", &load.probe, value])? {
             Reply::Status(status) if status == "OK" => Ok(true),
             // Retrying is safe: every attempt writes the same value.
             Reply::Error(error) if is_not_ready(&error) || is_late(&error) => Ok(false),
@@ -140,7 +138,7 @@ pub fn write_probe(load: &Load, member: usize, value: &[u8], signal: &AtomicUsiz
 pub fn read_probe(load: &Load, member: usize, written: &str, signal: &AtomicUsize) -> Result<(), DemoError> {
     let mut client = Client::connect(load.address(member), demo::TIMEOUTS)?;
     poll_until("the replica did not reply", RECOVERY_TIMEOUT, signal, || {
-        check_probe(client.request(&[b"GET", PROBE])?, member, written)
+        check_probe(client.request(&[b"GET", &load.probe])?, member, written)
     })
 }
 

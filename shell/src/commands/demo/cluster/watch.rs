@@ -31,26 +31,27 @@ const COLUMNS: [Column; 7] = [
 ];
 
 /// Refreshes the view until the load ends.
-pub fn watch(load: &Load, screen: &Screen) {
+pub fn watch(loads: &[Load], screen: &Screen) {
     let interval = if screen.in_terminal() { INTERVAL } else { LOG_INTERVAL };
-    let mut clients: [Option<Client>; MEMBERS] = Default::default();
-    let mut before = (Instant::now(), [0; MEMBERS]);
-    while !load.is_over() {
-        if before.0.elapsed() < interval {
+    // Each replica, with a connection to it and its number of writes at the last refresh.
+    let mut replicas = Vec::from_iter(loads.iter().flat_map(|load| (0..MEMBERS).map(move |at| (load, at, None, 0))));
+    let mut refreshed = Instant::now();
+    while !loads.iter().all(Load::is_over) {
+        if refreshed.elapsed() < interval {
             std::thread::sleep(STEP);
             continue;
         }
-        let acknowledged: [u64; MEMBERS] = std::array::from_fn(|member| load.pace.acknowledged(member));
-        let seconds = before.0.elapsed().as_secs_f64();
-        let views = clients.iter_mut().enumerate().map(|(member, client)| {
-            let writes = acknowledged[member].saturating_sub(before.1[member]);
+        let acknowledged = Vec::from_iter(replicas.iter().map(|(load, member, ..)| load.pace.acknowledged(*member)));
+        let seconds = refreshed.elapsed().as_secs_f64();
+        let views = replicas.iter_mut().zip(acknowledged).map(|((load, member, client, before), now)| {
+            let (member, writes) = (*member, now.saturating_sub(std::mem::replace(before, now)));
             let row = query_status(load, member, client);
             let recovery = row
                 .as_ref()
                 .filter(|row| screen.in_terminal() && !row.is_serving())
                 .and_then(|_| query_recovery(client));
             ReplicaView {
-                member,
+                name: format!("{}{}", load.shard, member + 1),
                 writes_per_second: (writes as f64 / seconds) as u64,
                 is_alive: load.is_alive(member),
                 row,
@@ -58,7 +59,7 @@ pub fn watch(load: &Load, screen: &Screen) {
             }
         });
         let views: Vec<ReplicaView> = views.collect();
-        before = (Instant::now(), acknowledged);
+        refreshed = Instant::now();
         if screen.in_terminal() {
             let mut text = table(COLUMNS, views.iter().map(ReplicaView::cells));
             text.extend(views.iter().filter_map(ReplicaView::recovery_lines).map(|lines| lines + "\n"));
@@ -93,7 +94,7 @@ fn query_recovery(client: &mut Option<Client>) -> Option<Recovery> {
 
 /// One replica's row in the view.
 struct ReplicaView {
-    member: usize,
+    name: String,
     writes_per_second: u64,
     is_alive: bool,
     /// `None` while the replica does not answer.
@@ -106,13 +107,13 @@ impl ReplicaView {
     /// Formats the recovery progress, if the replica is recovering.
     fn recovery_lines(&self) -> Option<String> {
         let recovery = self.recovery.as_ref()?;
-        Some(step_line(&format!("replica {}", self.member + 1), &recovery.progress().join("; ")))
+        Some(step_line(&format!("replica {}", self.name), &recovery.progress().join("; ")))
     }
 
     fn cells(&self) -> [String; 7] {
         let number = |of: fn(&ReplicaRow) -> u64| self.row.as_ref().map_or("-".to_string(), |row| thousands(of(row)));
         [
-            (self.member + 1).to_string(),
+            self.name.clone(),
             self.row.as_ref().map_or("-".to_string(), |row| row.role.clone()),
             thousands(self.writes_per_second),
             number(|row| row.decided),
@@ -145,14 +146,14 @@ mod tests {
     #[test]
     fn killed_replica_is_shown_as_down() {
         let alive = ReplicaView {
-            member: 0,
+            name: "1".into(),
             writes_per_second: 12_345,
             is_alive: true,
             row: Some(replica(1, "leader", "serving", 6789)),
             recovery: None,
         };
         assert_eq!(alive.cells(), ["1", "leader", "12,345", "6,789", "6,789", "0", "serving"]);
-        let dead = ReplicaView { member: 1, writes_per_second: 0, is_alive: false, row: None, recovery: None };
+        let dead = ReplicaView { name: "2".into(), writes_per_second: 0, is_alive: false, row: None, recovery: None };
         assert_eq!(dead.cells(), ["2", "-", "0", "-", "-", "-", "down"]);
         let starting = ReplicaView { is_alive: true, ..dead };
         assert_eq!(starting.cells().last().map(String::as_str), Some("starting"));

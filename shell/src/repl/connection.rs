@@ -177,18 +177,19 @@ impl Connection {
     fn send_to_shard(&mut self, arguments: &[&[u8]], resend: Resend) -> Result<Reply, ShellError> {
         let (transaction, interrupt) = (self.transaction, self.interrupt.clone());
         let at_site = self.others.as_mut().and_then(|it| it.send_to_site(arguments, transaction, interrupt.as_ref()));
-        let is_from_home = at_site.is_none();
         let reply = at_site.unwrap_or_else(|| self.send_to_any(arguments, resend))?;
         let Some(others) = &mut self.others else { return Ok(reply) };
+        let was_here = !others.has_transaction();
         let connector = |address: &str| self.connector.named_by(&self.address, &[address.into()]);
         let reply = others.follow(reply, arguments, transaction, &connector, interrupt.as_ref())?;
-        if is_from_home
-            && transaction.is_open()
+        if was_here
             && others.has_transaction()
             && let Some(client) = self.client.take()
         {
-            // The transaction has moved. If the connection fails, it ends there too.
-            self.client = send(client, &[b"DISCARD"], interrupt.as_ref()).ok().map(|(_, client)| client);
+            // What was redirected would make this shard's next `EXEC` fail. A broken connection ends it too.
+            let end: &[u8] = if transaction.is_open() { b"DISCARD" } else { b"UNWATCH" };
+            let ended = send(client, &[end], interrupt.as_ref()).ok();
+            self.client = ended.and_then(|(reply, client)| matches!(reply, Reply::Status(_)).then_some(client));
         }
         Ok(reply)
     }

@@ -33,6 +33,8 @@ pub struct OtherShards {
     site: Option<String>,
     /// The commands of the open `MULTI`, as long as it could move to another shard.
     queued: Option<Queued>,
+    /// Whether a `WATCH` has failed, so that the next `EXEC` must fail too.
+    has_failed_watch: bool,
 }
 
 #[derive(Debug, Default)]
@@ -129,9 +131,15 @@ impl OtherShards {
     /// Notes a request, its reply unless the connection failed, and the transaction's state after it.
     pub fn answered(&mut self, arguments: &[&[u8]], reply: Option<&Reply>, now: Transaction, was_in_multi: bool) {
         self.site.take_if(|_| !now.is_active());
+        let name = arguments.first().copied().unwrap_or_default();
+        if is(name, &["UNWATCH", "RESET"]) || was_in_multi && !now.is_open() {
+            self.has_failed_watch = false;
+        } else if is(name, &["WATCH"]) && !was_in_multi {
+            self.has_failed_watch |= matches!(reply, Some(Reply::Error(_)));
+        }
         if !now.is_open() || !was_in_multi {
             // Another shard would not know the watched keys.
-            self.queued = (now.is_open() && !now.is_watching()).then(Queued::default);
+            self.queued = (now.is_open() && !now.is_watching() && !self.has_failed_watch).then(Queued::default);
         } else if let Some(queued) = &mut self.queued {
             queued.bytes += arguments.iter().map(|argument| argument.len() + size_of::<Vec<u8>>()).sum::<usize>();
             let is_queued = matches!(reply, Some(Reply::Status(status)) if status == "QUEUED");

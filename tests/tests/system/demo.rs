@@ -69,6 +69,17 @@ fn cluster_demo_runs_the_papers_pipeline() {
     assert!(text.contains("--parallelizer bitmap --workers 2 --recovery speedy"), "{text}");
 }
 
+#[test]
+#[ignore = "slow: takes several seconds"]
+fn sharded_demo_has_each_key_on_one_shard() {
+    let _watchdog = Watchdog::minutes(5, "sharded_demo_has_each_key_on_one_shard");
+    let text = run_demo(&["--shards", "2", "--keys", "16", "--seconds", "1"]);
+    let faults = ["shard a", "shard b", "kill -9 the leader       replica a", "kill -9 a follower       replica b"];
+    let checks = ["16 clients began at the wrong shard", "count keys", "count keys", "verify replica b3"];
+    assert_steps(&text, &[faults, checks].concat());
+    assert!(text.ends_with(" is present on every replica of exactly one shard.\n"), "{text}");
+}
+
 /// Runs a short cluster demo, checks its steps and its verdict, and returns its output.
 fn run_cluster_demo(options: &[&str]) -> String {
     let text = run_demo(&[&["--keys", "16", "--seconds", "1"], options].concat());

@@ -3,7 +3,7 @@
 use super::{Ended, fail, query, run_at, succeed};
 use redis::Value;
 use skink_tests::cluster::wait_until;
-use skink_tests::{RedisServer, Server, Watchdog, Wire, server};
+use skink_tests::{RedisServer, Server, ValkeyCluster, Watchdog, Wire, server};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -250,6 +250,22 @@ fn writer_stops_the_copy_and_the_comparison() {
 }
 
 #[test]
+#[ignore = "needs valkey-server"]
+fn change_at_any_primary_stops_the_copy_of_a_cluster() {
+    let _watchdog = Watchdog::minutes(5, "change_at_any_primary_stops_the_copy_of_a_cluster");
+    let (source, skink) = (ValkeyCluster::start(), Server::start(&[]));
+    execute(source.low.wire(), "SET b 1");
+    for (script, error) in [("SET a 1", "a client wrote"), ("DEL a; CLUSTER DELSLOTS 9000", "resharding")] {
+        let high = address(&source.high);
+        let to = relay(skink.address(), "SET", 1, move || {
+            execute(Wire::connect(&high), script);
+            true
+        });
+        assert_has(&import(&address(&source.low), &to, &["--replace"], 1), error);
+    }
+}
+
+#[test]
 #[ignore = "needs redis-server and valkey-server"]
 fn expiry_saves_and_idle_workers_are_not_writers() {
     let _watchdog = Watchdog::minutes(5, "expiry_saves_and_idle_workers_are_not_writers");
@@ -351,7 +367,7 @@ fn kind_of_source_and_credentials_are_checked() {
         (&["--requirepass", "hunter2-hunter2-hunter2"][..], "", 1, "--from-password-file"),
         (&["--requirepass", "other"], ":hunter2@", 1, "WRONGPASS"),
         (&["--rename-command", "HELLO", ""], ":hunter2@", 1, "Redis 7 or newer"),
-        (&["--cluster-enabled", "yes", "--cluster-port", &bus], "", 1, "Redis Cluster"),
+        (&["--cluster-enabled", "yes", "--cluster-port", &bus], "", 1, "no primary has slots 0-16383"),
         (&["--replicaof", "127.0.0.1", "1"], "", 0, "replica without a master"),
         (&["--user", "default", "on", "nopass", "~*", "+@read", "+select"], "", 0, "refuses INFO"),
     ] {

@@ -74,6 +74,8 @@ pub struct Shard {
     pub servers: Vec<String>,
     /// Whether the server that was asked is one of them.
     pub is_own: bool,
+    /// Whether that server cannot reach its primary.
+    pub is_unreachable: bool,
     /// Whether a slot is moving from or to it. Only its primary reports that.
     pub is_resharding: bool,
 }
@@ -127,6 +129,7 @@ fn parse_nodes(text: &str, asked: &str) -> Option<Vec<Shard>> {
         let has = |flag| flags.split(',').any(|it| it == flag);
         let shard = shards.entry(if *primary == "-" { id } else { primary }).or_default();
         shard.is_own |= has("myself");
+        shard.is_unreachable |= has("master") && (has("fail?") || has("fail"));
         if let Some(address) = if has("myself") { Some(asked.to_string()) } else { node_address(address) } {
             shard.servers.insert(if has("master") { 0 } else { shard.servers.len() }, address);
         } else if has("master") {

@@ -241,11 +241,13 @@ fn show(
 ) -> (String, ExitCode) {
     if let Ok(Snapshot { shard, .. }) = &snapshot {
         let known = others.take();
-        *others = shard.as_ref().map(|shard| OtherShards::refresh(known, shard.slots, servers));
+        *others = shard.as_ref().map(|shard| OtherShards::refresh(known, shard.clone(), servers));
     }
     let failure = snapshot.as_ref().err().map_or(ExitCode::FAILURE, NoAnswer::exit_code);
-    let (slots, is_json) = (others.as_ref().map(|it| it.own.to_string()).unwrap_or_default(), layout == Layout::Json);
-    let own = Polled::new(&servers.connector, slots, snapshot.map_err(|error| error.to_string()), is_json);
+    let is_json = layout == Layout::Json;
+    let (name, slots) = others.as_ref().map(|it| (it.own.name.clone(), it.own.slots.to_string())).unwrap_or_default();
+    let own = Polled::of(snapshot.map_err(|error| error.to_string())).at(&servers.connector, is_json);
+    let own = Polled { name, slots, ..own };
     let others = others.as_ref().map(|others| others.poll(is_json));
     let shards = Vec::from_iter(others.iter().flat_map(|others| [&own].into_iter().chain(others)));
     let text = match (layout, &own.snapshot) {

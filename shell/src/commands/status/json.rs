@@ -21,7 +21,7 @@ pub(super) fn line(own: &Polled, shards: &[&Polled]) -> String {
 fn shard(polled: &Polled) -> Value {
     let snapshot = polled.snapshot.as_ref().ok();
     let mut document = cluster(polled);
-    document["name"] = json!(snapshot.and_then(|snapshot| Some(&snapshot.shard.as_ref()?.name)));
+    document["name"] = json!(Some(&polled.name).filter(|name| !name.is_empty()));
     document["slots"] = json!(Some(&polled.slots).filter(|slots| !slots.is_empty()));
     document["shard_state"] = json!(snapshot.map(|snapshot| snapshot.shard_state.name()));
     document["keys"] = json!(snapshot.map(|snapshot| json_integer(snapshot.keys)));
@@ -124,7 +124,7 @@ mod tests {
         };
         let identity = Ok(Identity { replica: 2, version: "9".into(), shard: None, peer_addresses: [].into() });
         let servers = vec![Server { address: "b:1".into(), identity }];
-        let text = line(&Polled { slots: String::new(), addresses: Vec::new(), snapshot: Ok(snapshot), servers }, &[]);
+        let text = line(&Polled { servers, ..Polled::of(Ok(snapshot)) }, &[]);
         let status: Value = serde_json::from_str(&text).unwrap();
         let (first, second) = (&status["replicas"][0], &status["replicas"][1]);
         assert_eq!([&first["decided"], &second["decided"]], [&json!((1_u64 << 53) - 1), &json!("9007199254740992")]);

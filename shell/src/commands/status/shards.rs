@@ -3,12 +3,13 @@
 use super::identity::{self, Server};
 use super::{Servers, Snapshot, TIMEOUTS};
 use crate::client::Connector;
-use crate::client::shards::{self, Shard};
-use skink_engine::key::slot::SlotSet;
+use crate::client::info::Info;
+use crate::client::shards::{self, Shard, ShardName};
 
 /// One shard's status.
 pub(super) struct Polled {
-    /// Its slots, as ranges. Empty if they are unknown.
+    /// Its name and its slots, as ranges. Each is empty if it is unknown.
+    pub(super) name: String,
     pub(super) slots: String,
     /// The addresses at which it was looked for.
     pub(super) addresses: Vec<String>,
@@ -19,15 +20,16 @@ pub(super) struct Polled {
 }
 
 impl Polled {
-    pub(super) fn new(
-        connector: &Connector,
-        slots: String,
-        snapshot: Result<Snapshot, String>,
-        identifies: bool,
-    ) -> Polled {
+    /// Returns a status that is not yet attributed to a shard or to servers.
+    pub(super) fn of(snapshot: Result<Snapshot, String>) -> Polled {
+        Polled { name: String::new(), slots: String::new(), addresses: Vec::new(), snapshot, servers: Vec::new() }
+    }
+
+    /// Adds the servers, and with `identifies` asks each who it is.
+    pub(super) fn at(self, connector: &Connector, identifies: bool) -> Polled {
         let addresses = connector.servers().iter().map(|(address, _)| address.clone()).collect();
         let servers = if identifies { identity::ask_all(connector, TIMEOUTS) } else { Vec::new() };
-        Polled { slots, addresses, snapshot, servers }
+        Polled { addresses, servers, ..self }
     }
 
     pub(super) fn is_healthy(&self) -> bool {
@@ -37,44 +39,58 @@ impl Polled {
 
 /// The shards that the given servers have listed last. They stay known while those servers are down.
 pub(super) struct OtherShards {
-    /// The slots of the given servers.
-    pub(super) own: SlotSet,
-    /// Each other shard with its servers, or why there has been no list.
-    listed: Result<Vec<(Shard, Connector)>, String>,
+    /// The shard of the given servers.
+    pub(super) own: ShardName,
+    /// The others, or why there has been no list.
+    listed: Result<Vec<Listed>, String>,
+}
+
+struct Listed {
+    shard: Shard,
+    connector: Connector,
+    /// Known only if the shard is unreachable. Otherwise it tells its name itself.
+    name: String,
 }
 
 impl OtherShards {
-    /// Asks the server that has just reported a shard with the slots `own`.
-    pub(super) fn refresh(known: Option<OtherShards>, own: SlotSet, servers: &mut Servers) -> OtherShards {
-        let listed = match &mut servers.connected {
-            None => Err("the connection failed".to_string()),
-            Some((address, client)) => shards::list(client).map_err(|error| error.to_string()).map(|mut shards| {
-                // A cluster that is stopped for a split may list no server for its own slots.
-                let is_gap = |it: &Shard| it.servers.is_empty() && it.slots.iter().all(|slot| own.contains(*slot));
-                shards.retain(|shard| !shard.is_own && !is_gap(shard));
-                let connector = |shard: &Shard| servers.connector.named_by(address, &shard.servers);
-                shards.iter().map(|shard| (shard.clone(), connector(shard))).collect()
-            }),
-        };
-        OtherShards { own, listed: listed.or_else(|error| known.and_then(|known| known.listed.ok()).ok_or(error)) }
+    /// Asks the server that has just reported the shard `own`.
+    pub(super) fn refresh(known: Option<OtherShards>, own: ShardName, servers: &mut Servers) -> OtherShards {
+        let listed = list(servers).or_else(|error| known.and_then(|known| known.listed.ok()).ok_or(error));
+        OtherShards { own, listed }
     }
 
     /// Asks all shards at once, so that one that is down delays no other.
     pub(super) fn poll(&self, identifies: bool) -> Vec<Polled> {
         let listed = match &self.listed {
             Ok(listed) => listed,
-            Err(error) => {
-                let snapshot = Err(format!("cannot find the other shards: {error}"));
-                return vec![Polled { slots: String::new(), addresses: Vec::new(), snapshot, servers: Vec::new() }];
-            }
+            Err(error) => return vec![Polled::of(Err(format!("cannot find the other shards: {error}")))],
+        };
+        let poll = |Listed { shard, connector, name }: &Listed| {
+            let polled = Polled::of(ask(shard, connector)).at(connector, identifies);
+            let reported = polled.snapshot.as_ref().ok().and_then(|snapshot| snapshot.shard.as_ref());
+            Polled { name: reported.map_or(name, |shard| &shard.name).clone(), slots: shard.ranges(), ..polled }
         };
         std::thread::scope(|scope| {
-            let threads = listed.iter().map(|(shard, connector)| {
-                scope.spawn(move || Polled::new(connector, shard.ranges(), ask(shard, connector), identifies))
-            });
-            Vec::from_iter(threads).into_iter().map(|thread| thread.join().expect("a poll does not panic")).collect()
+            let threads = Vec::from_iter(listed.iter().map(|listed| scope.spawn(move || poll(listed))));
+            threads.into_iter().map(|thread| thread.join().expect("a poll does not panic")).collect()
         })
     }
+}
+
+fn list(servers: &mut Servers) -> Result<Vec<Listed>, String> {
+    let (address, client) = servers.connected.as_mut().ok_or("the connection failed")?;
+    let mut shards = shards::list(client).map_err(|error| error.to_string())?;
+    shards.retain(|shard| !shard.is_own);
+    // `CLUSTER NODES` has no names, but `INFO` lists those of the unreachable shards in the same order.
+    let unreachable = Info::ask(client)?.field("shards_unreachable").unwrap_or_default();
+    let is_complete = unreachable.split_terminator(',').count() == shards.iter().filter(|it| it.is_unreachable).count();
+    let mut names = unreachable.split(',');
+    let listed = shards.into_iter().map(|shard| Listed {
+        connector: servers.connector.named_by(address, &shard.servers),
+        name: if is_complete && shard.is_unreachable { names.next().unwrap_or_default() } else { "" }.into(),
+        shard,
+    });
+    Ok(listed.collect())
 }
 
 fn ask(shard: &Shard, connector: &Connector) -> Result<Snapshot, String> {

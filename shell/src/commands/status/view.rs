@@ -106,14 +106,15 @@ pub(super) fn lines(snapshot: &Snapshot) -> String {
 /// Formats a heading and a [`table`](fn@table) for each shard, and a summary line.
 pub(super) fn shard_tables(shards: &[&Polled]) -> String {
     let mut text = String::new();
-    for Polled { slots, addresses, snapshot, .. } in shards {
+    for Polled { name, slots, addresses, snapshot, .. } in shards {
         let _ = match snapshot {
             Ok(snapshot @ Snapshot { keys, .. }) => {
-                let (name, keys, addresses) = (name(snapshot), progress::keys(*keys), addresses.join(","));
+                let (keys, addresses) = (progress::keys(*keys), addresses.join(","));
                 writeln!(text, "shard {name}: slots {slots}, {keys}, at {addresses}\n{}", table(snapshot))
             }
             Err(error) if slots.is_empty() => writeln!(text, "{}\n", sanitize(error)),
-            Err(error) => writeln!(text, "shard with slots {slots}: {}\n", sanitize(error)),
+            Err(error) if name.is_empty() => writeln!(text, "shard with slots {slots}: {}\n", sanitize(error)),
+            Err(error) => writeln!(text, "shard {name}: slots {slots}, {}\n", sanitize(error)),
         };
     }
     if shards.iter().all(|shard| !shard.slots.is_empty()) {
@@ -126,19 +127,15 @@ pub(super) fn shard_tables(shards: &[&Polled]) -> String {
 /// Formats a line for each shard, followed by its [`lines`]. The first field of each is the shard's name, if known.
 pub(super) fn shard_lines(shards: &[&Polled]) -> String {
     let mut text = String::new();
-    for Polled { slots, snapshot, .. } in shards {
+    for Polled { name, slots, snapshot, .. } in shards {
         let Ok(snapshot) = snapshot else {
-            let _ = writeln!(text, "shard= slots={slots} reachable=false");
+            let _ = writeln!(text, "shard={name} slots={slots} reachable=false");
             continue;
         };
         let first = format!("slots={slots} reachable=true keys={}\n", snapshot.keys);
-        text.extend((first + &lines(snapshot)).lines().map(|line| format!("shard={} {line}\n", name(snapshot))));
+        text.extend((first + &lines(snapshot)).lines().map(|line| format!("shard={name} {line}\n")));
     }
     text
-}
-
-fn name(snapshot: &Snapshot) -> &str {
-    snapshot.shard.as_ref().map_or("", |shard| &shard.name)
 }
 
 fn summary(snapshot: &Snapshot) -> String {

@@ -3,6 +3,7 @@
 //! The key `b` belongs to the shard `low`, and `a` to `high`.
 
 use serde_json::{Value, json};
+use skink_tests::cluster::wait_until;
 use skink_tests::{RedisServer, Server, Shards, ValkeyCluster, Watchdog, Wire, binary};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -113,7 +114,9 @@ fn status_shows_all_shards_even_if_one_is_down() {
     let was_safe = safety();
 
     shards.high.kill9();
-    assert_eq!(summary(1), json!([false, before[1], ["low", "0-8191", 0, true], [null, "8192-16383", null, false]]));
+    let info = || shards.low.wire().say("INFO cluster");
+    wait_until("the outage is noticed", || info().contains("shards_unreachable:high"), info);
+    assert_eq!(summary(1), json!([false, before[1], ["low", "0-8191", 0, true], ["high", "8192-16383", null, false]]));
     let table = run(&low, &["status"], "", 1).0;
     assert!(table.starts_with("shard low: ") && table.ends_with("\nhealthy shards: 1 of 2\n"), "{table}");
     assert_eq!(safety(), was_safe);
@@ -124,7 +127,7 @@ fn status_shows_all_shards_even_if_one_is_down() {
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert!(lines.any(|line| line == "shard=low slots=0-8191 reachable=true keys=0"));
     shards.high.kill9();
-    assert!(lines.any(|line| line == "shard= slots=8192-16383 reachable=false"));
+    assert!(lines.any(|line| line == "shard=high slots=8192-16383 reachable=false"));
     assert_has(&lines.next().unwrap(), "shard=low ");
     drop(lines);
     finish(watch, 141);

@@ -62,7 +62,7 @@ pub enum ShellError {
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The shard that has the keys of a request cannot be reached.
-    #[error("the keys belong to another shard, which is unavailable; the request was not run")]
+    #[error("the request was not run, because it was redirected to a server that is unavailable")]
     OtherShard(#[source] ClientError),
     /// The password or certificates cannot be loaded.
     #[error(transparent)]

@@ -1,3 +1,4 @@
 //! Shards, and the Redis Cluster protocol.
 
 mod checks;
+mod tools;

@@ -556,7 +556,9 @@ fn is_transient(failure: &Failure) -> bool {
     match failure {
         Failure::Destination(PageError::Client(_)) | Failure::Disturbed => true,
         Failure::Destination(PageError::Refused(text)) => {
-            matches!(ErrorCode::of(text), ErrorCode::Uncertain | ErrorCode::ClusterDown | ErrorCode::TryAgain)
+            // A replica that is cut off redirects to another one of its shard.
+            let code = ErrorCode::of(text);
+            matches!(code, ErrorCode::Uncertain | ErrorCode::ClusterDown | ErrorCode::TryAgain | ErrorCode::Moved)
         }
         _ => false,
     }

@@ -50,7 +50,7 @@ fn shell_follows_keys_and_keeps_other_requests_on_its_shard() {
          MULTI, PING, INCR a, INCR {a}x, EXEC, WATCH a, GET b, MULTI, INCR a, EXEC, MULTI, INCR b, EXEC, GET a",
         0,
     );
-    assert!(out.ends_with("1) (integer) 3\n\"5\"\n") && err.is_empty(), "{out}{err}");
+    assert!(out.ends_with("QUEUED\n3\n5\n") && err.is_empty(), "{out}{err}");
 
     for (script, error) in [
         ("MGET a b", "the same hash tag"),
@@ -63,7 +63,7 @@ fn shell_follows_keys_and_keeps_other_requests_on_its_shard() {
     ] {
         assert_has(&shell(script, 1).1, error);
     }
-    assert_eq!(shell("GET a, GET b", 0).0, "\"5\"\n\"3\"\n");
+    assert_eq!(shell("GET a, GET b", 0).0, "5\n3\n");
 
     for request in ["COUNT;", "SCAN 0", "SHOW CLIENTS;", "DELETE WHERE KEY > '';", "FLUSHALL"] {
         let (out, err) = shell(&format!("GET a, WATCH a, {request}"), 0);
@@ -92,7 +92,7 @@ fn shell_keeps_its_login_and_does_not_fail_over_to_another_shard() {
     input.write_all(b"FLUSHALL\n").unwrap();
     drop(input);
     assert_has(&finish(shell, 1).1, "belongs to shard high");
-    assert_eq!(run(shards.high.address(), &[&["shell"], &login[..]].concat(), "GET a", 0).0, "\"1\"\n");
+    assert_eq!(run(shards.high.address(), &[&["shell"], &login[..]].concat(), "GET a", 0).0, "1\n");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn file_fills_all_shards_or_none() {
     assert_has(&run(&low, &["import"], &other_database, 1).1, "line 9: the key is in database 1");
     assert_eq!(sizes(&shards), [0, 0]);
     assert_has(&run(&low, &["import"], &lists, 0).1, "imported 4 keys");
-    assert_eq!(run(&low, &["shell"], "LLEN a\nLLEN b\nLLEN c{}\nLLEN {a", 0).0, "(integer) 2\n".repeat(4));
+    assert_eq!(run(&low, &["shell"], "LLEN a\nLLEN b\nLLEN c{}\nLLEN {a", 0).0, "2\n".repeat(4));
     shards.low.wire().say("FLUSHALL");
     assert_has(&run(&low, &["import"], &lists, 1).1, "\"a\" already exists");
     shards.high.kill9();

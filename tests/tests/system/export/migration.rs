@@ -367,7 +367,7 @@ fn kind_of_source_and_credentials_are_checked() {
         (&["--requirepass", "hunter2-hunter2-hunter2"][..], "", 1, "--from-password-file"),
         (&["--requirepass", "other"], ":hunter2@", 1, "WRONGPASS"),
         (&["--rename-command", "HELLO", ""], ":hunter2@", 1, "Redis 7 or newer"),
-        (&["--cluster-enabled", "yes", "--cluster-port", &bus], "", 1, "no primary has slots 0-16383"),
+        (&["--cluster-enabled", "yes", "--cluster-port", &bus], "", 1, "source: CLUSTERDOWN"),
         (&["--replicaof", "127.0.0.1", "1"], "", 0, "replica without a master"),
         (&["--user", "default", "on", "nopass", "~*", "+@read", "+select"], "", 0, "refuses INFO"),
     ] {

@@ -314,8 +314,7 @@ impl Replica {
         on_waiting: &mut dyn FnMut(),
     ) -> Result<Replica, Fault> {
         let is_member = options.cluster.is_some();
-        options.engine.slots =
-            shard::check(&environment, root, &options).map_err(|fault| advice::at_startup(fault, root, is_member))?;
+        options.engine.slots = shard::check(&environment, root, &options)?;
         if is_member && !joining::is_of_a_cluster(&environment, root) {
             on_waiting();
         }
@@ -370,7 +369,7 @@ impl Replica {
         let tail = options.recovery.uses_handoff().then_some(cluster::TAIL_WRITES);
         let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
         engine.archive().set_retention(options.retention);
-        shard::warn_if_unmapped(&engine, &options);
+        shard::confirm(&engine, &options)?;
         let engine = Arc::new(engine);
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());

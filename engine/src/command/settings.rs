@@ -59,6 +59,11 @@ impl Settings {
         })
     }
 
+    /// Returns whether the cluster has ever taken part in a split.
+    pub fn has_seen_split(self) -> bool {
+        self.shard_state != ShardState::Active || self.ended_splits != EndedSplits::default()
+    }
+
     /// Returns the part that evaluation depends on.
     pub fn for_evaluation(self) -> EvaluationSettings {
         EvaluationSettings { version: self.version, notifications: self.notifications }

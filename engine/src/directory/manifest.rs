@@ -29,10 +29,10 @@ pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 const MAX_LEN: u64 = 16 << 20;
 /// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
 const MAX_PARTS: usize = 200_000;
-/// The newest format version, which is written only by a shard or during a split. Unlike [`VERSION_AT_8`], it has
-/// optional settings, followed by the shard state and the optional slots.
+/// The newest format version, which only shards and clusters that have seen a split write. Unlike [`VERSION_AT_8`], it
+/// has all settings, or none, and then the optional slots.
 pub(crate) const VERSION: u32 = 7;
-/// The format at cluster version 8: a [`Manifest`], each segment's counts per space, and the replicated settings.
+/// The format at cluster version 8: a [`Manifest`], each segment's counts per space, the version and the notifications.
 const VERSION_AT_8: u32 = 6;
 /// The format that is written at cluster version 7, with the same fields. Each cluster version needs its own number,
 /// because a release takes an unknown cluster version in a known format for corruption.
@@ -135,9 +135,8 @@ impl Manifest {
 
     fn encode_with_tail(&self, tail: impl Serialize) -> Vec<u8> {
         let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
-        let (slots, state) = (self.shape.slots, self.shard_state());
-        if slots.is_some() || state != ShardState::Active {
-            return page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, state, slots, tail));
+        if self.shape.slots.is_some() || self.settings.is_some_and(Settings::has_seen_split) {
+            return page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, self.shape.slots, tail));
         }
         let Some(settings) = self.settings else {
             return page::encode_version(MAGIC, VERSION_WITHOUT_SETTINGS, &(self, spaces, tail));
@@ -146,7 +145,7 @@ impl Manifest {
             ClusterVersion::V7 => VERSION_AT_7,
             ClusterVersion::V8 => VERSION_AT_8,
         };
-        page::encode_version(MAGIC, format, &(self, spaces, settings, tail))
+        page::encode_version(MAGIC, format, &(self, spaces, settings.version, settings.notifications, tail))
     }
 
     /// Encodes the manifest file of a backup whose archive has the bases and spans named `parts`. The names follow the
@@ -203,14 +202,15 @@ impl Manifest {
                 ((manifest, spaces, None, tail), padding)
             }
             Some(format @ (VERSION_AT_7 | VERSION_AT_8)) => {
-                let ((manifest, spaces, settings, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
-                ((manifest, spaces, Some(settings), tail), padding)
+                let ((manifest, spaces, version, notifications, tail), padding) =
+                    page::decode_version(MAGIC, format, bytes)?;
+                ((manifest, spaces, Some(Settings { notifications, ..Settings::at(version) }), tail), padding)
             }
             _ => {
-                let ((mut manifest, spaces, settings, shard_state, slots, tail), padding) =
-                    page::decode_version::<(Manifest, _, Option<Settings>, _, _, _)>(MAGIC, VERSION, bytes)?;
+                let ((mut manifest, spaces, settings, slots, tail), padding) =
+                    page::decode_version::<(Manifest, _, _, _, _)>(MAGIC, VERSION, bytes)?;
                 manifest.shape.slots = slots;
-                ((manifest, spaces, settings.map(|settings| Settings { shard_state, ..settings }), tail), padding)
+                ((manifest, spaces, settings, tail), padding)
             }
         };
         if padding.iter().any(|&byte| byte != 0) {
@@ -293,12 +293,13 @@ mod tests {
         let plain = Manifest { settings: Some(Settings::at(ClusterVersion::V8)), ..manifest(2, Vec::new()) };
         let in_state = |shard_state| plain.settings.map(|settings| Settings { shard_state, ..settings });
         let shard = Shape { slots: "0-9".parse().ok(), ..plain.shape };
-        assert_eq!(plain.encode()[8], 6);
+        let file = plain.encode();
+        assert!(file[8] == 6 && file[..file.len() - 4].ends_with(b"\x08\x00"), "{file:?}");
         for (shape, settings, end) in [
-            (plain.shape, in_state(ShardState::Retired(SplitId(5))), &b"\x01\x08\x00\x01\x05\x00"[..]),
-            (shard, in_state(ShardState::Pending(SplitId(5))), b"\x01\x08\x00\x03\x05\x01\x030-9"),
-            (shard, plain.settings, b"\x01\x08\x00\x00\x01\x030-9"),
-            (shard, None, b"\x00\x00\x01\x030-9"),
+            (plain.shape, in_state(ShardState::Retired(SplitId(5))), &b"\x01\x08\x00\x01\x05\0\0\0\0\0\0\0\0\x00"[..]),
+            (shard, in_state(ShardState::Pending(SplitId(5))), b"\x01\x08\x00\x03\x05\0\0\0\0\0\0\0\0\x01\x030-9"),
+            (shard, plain.settings, b"\x01\x08\x00\x00\0\0\0\0\0\0\0\0\x01\x030-9"),
+            (shard, None, b"\x00\x01\x030-9"),
         ] {
             let manifest = Manifest { shape, settings, ..plain.clone() };
             let file = manifest.encode();

@@ -5,7 +5,6 @@ use super::joining::is_of_a_cluster;
 use crate::cluster::bootstrap::{Restored, Wish};
 use crate::log_reader::inspect::{DependencyLogReport, newest_checkpoint};
 use crate::types::encoding::extend;
-use skink_engine::command::ShardState;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -46,10 +45,11 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     // The ordered time, the deduplication window and the settings decide what later commands do, so replicas
     // must start with the same ones.
     let settings = manifest.settings.ok_or_else(|| directory.outdated())?;
-    let mut state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies, settings));
-    if settings.shard_state != ShardState::Active {
-        state = extend(state, &settings.shard_state);
-    }
+    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
+    let state = match settings.has_seen_split() {
+        true => extend(state, &settings),
+        false => extend(state, &(settings.version, settings.notifications)),
+    };
     Ok(Restored {
         instance: manifest.instance,
         digest: KeyHash::of(Key::new(Space::DEFAULT, &state), shape.seed).get(),

@@ -4,7 +4,7 @@
 use super::joining::intact_label;
 use super::{ReplicaOptions, ShardOptions};
 use skink_engine::command::ShardState;
-use skink_engine::directory::{Directory, Stage};
+use skink_engine::directory::{Directory, Format, Stage};
 use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -21,27 +21,25 @@ pub(super) fn check(
     options: &ReplicaOptions,
 ) -> Result<Option<SlotSet>, Fault> {
     let directory = Directory::at(root);
-    let format = match directory.has_format(environment) {
-        Ok(true) => directory.read_format(environment).map(Some),
-        result => result.map(|_| None),
-    };
-    let existing = match format {
-        Ok(Some(format)) if format.stage == Stage::Complete => Some(format.shape.slots),
-        Ok(Some(format)) if format.stage == Stage::BeingRestored && options.shard.is_some() => {
-            return Err(directory.half_restored());
-        }
+    let existing = match (directory.has_format(environment), directory.read_format(environment)) {
+        (_, Ok(Format { stage: Stage::Complete, shape, .. })) => Some(shape.slots),
         // A member's label is written before its other files.
-        Ok(_) => intact_label(environment, root).and_then(|label| label.founding).map(|founding| founding.slots),
-        // Startup reports this with better advice.
-        Err(_) if options.shard.is_none() => None,
-        Err(fault) => return Err(fault),
+        (Ok(false), _) | (_, Ok(Format { stage: Stage::BeingMade, .. })) => {
+            intact_label(environment, root).and_then(|label| label.founding).map(|founding| founding.slots)
+        }
+        // Opening the directory reports the problem, with better advice.
+        _ => return Ok(options.shard.as_ref().and_then(|shard| Some(shard.entry?.slots))),
     };
     let slots = match (existing, &options.shard) {
         (Some(slots), shard) => check_existing(slots, shard.as_ref()).map(|()| slots),
         (None, Some(shard)) => check_new(shard, options.cluster.is_some()).map(Some),
         (None, None) => Ok(None),
     };
-    slots.map_err(|problem| Fault::Refused(format!("{} {problem}", root.display())))
+    slots.map_err(|problem| refusal(root, &problem))
+}
+
+fn refusal(root: &Path, problem: &str) -> Fault {
+    Fault::Refused(format!("{} {problem}", root.display()))
 }
 
 fn check_existing(slots: Option<SlotSet>, shard: Option<&ShardOptions>) -> Result<(), String> {
@@ -50,8 +48,9 @@ fn check_existing(slots: Option<SlotSet>, shard: Option<&ShardOptions>) -> Resul
             Err(format!("holds the shard with slots {slots}: start it with --shard NAME and --shard-map FILE"))
         }
         (None, Some(ShardOptions { name, .. })) => Err(format!(
-            "holds data that is not a shard's: start it with --redis-cluster instead of --shard. To divide its data, \
-             run `skink split retire`, and create shard {name} from a backup with `skink restore --shard`"
+            "holds data that is not a shard's: start it with --redis-cluster instead of --shard, or found shard \
+             {name} in an empty directory. To divide this data, run `skink split retire`, and create each part from a \
+             backup with `skink restore --shard`"
         )),
         (Some(slots), Some(ShardOptions { name, entry: Some(entry) })) if entry.slots != slots => Err(format!(
             "holds the shard with slots {slots}, but the shard map gives slots {} to shard {name}: correct --shard, \
@@ -75,8 +74,13 @@ fn check_new(ShardOptions { name, entry }: &ShardOptions, is_member: bool) -> Re
     }
 }
 
-/// Warns if the map does not name a shard that still serves.
-pub(super) fn warn_if_unmapped(engine: &Engine, options: &ReplicaOptions) {
+/// Repeats the check now that the directory is locked, and warns if the map does not name a shard that still serves.
+///
+/// # Errors
+/// The settings contradict the directory.
+pub(super) fn confirm(engine: &Engine, options: &ReplicaOptions) -> Result<(), Fault> {
+    check_existing(engine.slots().copied(), options.shard.as_ref())
+        .map_err(|problem| refusal(engine.directory().root(), &problem))?;
     if let Some(ShardOptions { name, entry: None }) = &options.shard
         && engine.store().settings().shard_state == ShardState::Active
     {
@@ -85,4 +89,5 @@ pub(super) fn warn_if_unmapped(engine: &Engine, options: &ReplicaOptions) {
              since, correct --shard or the map"
         );
     }
+    Ok(())
 }

@@ -101,10 +101,8 @@ fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Dura
 /// taken during a split.
 pub fn shard_lines(slots: Option<SlotSet>, state: ShardState) -> Vec<(&'static str, String)> {
     let mut lines = Vec::from_iter(slots.map(|slots| ("slots", slots.to_string())));
-    match state.split() {
-        Some(split) => lines.push(("shard state", format!("{} in split {split}", state.name()))),
-        None if slots.is_some() => lines.push(("shard state", state.name().into())),
-        None => {}
+    if slots.is_some() || state != ShardState::Active {
+        lines.push(("shard state", state.to_string()));
     }
     lines
 }

@@ -1,4 +1,5 @@
 //! Shards, and the Redis Cluster protocol.
 
 mod checks;
+mod state;
 mod tools;

@@ -62,6 +62,9 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         let _ = writeln!(text, "  {name:<30} {value}");
     }
     text += &salvage::advice(&restored.salvage);
+    if let ShardState::Pending(_) = restored.shard_state {
+        text += "Start it with --shard and --shard-map. It refuses data requests until `skink split finish`.\n";
+    }
     if arguments.accept_data_loss || report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
         let _ = writeln!(
             text,

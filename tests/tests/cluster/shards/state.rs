@@ -92,6 +92,11 @@ impl Drop for Waiting {
     }
 }
 
+/// Returns the arguments that restore the folder `retired` by a replay, up to the marker of its newest checkpoint.
+fn before_last_backup(server: &Server) -> String {
+    format!("@retired --before {}", server.info("executed_instance") << 16)
+}
+
 fn assert_state(data: &Path, slots: &str, state: &str) {
     let verified = verify(data);
     let has = |name: &str, value: &str| verified.text.contains(&format!("  {name:<30} {value}\n"));
@@ -130,6 +135,7 @@ fn every_restore_keeps_slots_and_state() {
     server.wire().exchange(&format!("SHARD RETIRE {SPLIT}"), "+OK");
     let local = String::from_utf8(server.wire().call(&[b"STATEMENT", b"BACKUP TO 'local'"])).unwrap();
     back_up("retired");
+    let replayed = before_last_backup(&server);
     drop(server);
     let retired = format!("retired in split {SPLIT}");
     for (number, (source, state)) in [
@@ -140,7 +146,7 @@ fn every_restore_keeps_slots_and_state() {
         ("@retired --accept-data-loss", &retired),
         ("@low --force-new-cluster", &retired),
         ("@retired --until 65536", "active"),
-        ("@retired --until 131072", &retired),
+        (&replayed, &retired),
     ]
     .into_iter()
     .enumerate()
@@ -155,12 +161,13 @@ fn every_restore_keeps_slots_and_state() {
 fn restore_splits_only_a_retired_source() {
     let _watchdog = Watchdog::minutes(5, "restore_splits_only_a_retired_source");
     let site = Site::new();
-    let server = site.serve("old", "--retention 1h");
+    let server = site.serve("old", "--redis-cluster --retention 1h");
     let back_up = |to: &str| site.expect(&format!("backup --from {} --to @{to}", server.address()), 0, &[]);
     server.wire().exchange("MSET a 1 b 2 {b}c 3", "+OK");
     back_up("early");
     server.wire().exchange(&format!("SHARD RETIRE {SPLIT}"), "+OK");
     back_up("retired");
+    let replayed = before_last_backup(&server);
     drop(server);
     for (arguments, code, reason) in [
         ("@early --shard low --shard-map @parts", 1, "the source is not retired"),
@@ -179,7 +186,7 @@ fn restore_splits_only_a_retired_source() {
 
     site.expect("restore @retired --data @whole --log-file-mb 2", 0, &["restore again with --shard"]);
     site.assert_does_not_start("whole", "--shard low --shard-map @parts", "holds data that is not a shard's");
-    let sources = ["@retired --reset-clock", "@retired --until 131072", "@old --force-new-cluster", "@whole"];
+    let sources = ["@retired --reset-clock", &replayed, "@old --force-new-cluster", "@whole"];
     for (number, source) in sources.into_iter().enumerate() {
         let line = format!("restore {source} --data @{number} --log-file-mb 2 --shard low --shard-map @parts");
         site.expect(&line, 0, &["keys 2 kept, 1 dropped"]);

@@ -139,7 +139,7 @@ impl Fixture {
     fn restore(&self, scope: Scope) -> Result<(Report, String), Error> {
         let (source, target) = (Path::new(SOURCE), Path::new(TARGET));
         let options = RestoreOptions::default();
-        let request = Request { source, target, scope, revision_steps: None, clock_reset: None, options };
+        let request = Request { source, target, scope, revision_steps: None, clock_reset: None, shard: None, options };
         let report = restore(&self.environment, request, &Interrupt::default())?;
         let (engine, _) = Engine::open(self.environment.clone(), target, OPTIONS).unwrap();
         let value = engine.store().read(b"key".into(), 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();

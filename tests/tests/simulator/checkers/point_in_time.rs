@@ -59,7 +59,15 @@ fn check_target(
 ) -> Result<u64, Box<dyn Error>> {
     let folder = PathBuf::from(format!("/restored-{}", (environment.random)()));
     let (scope, options) = (Scope::Until(target), RestoreOptions::default());
-    let request = Request { source: root(), target: &folder, scope, revision_steps: None, clock_reset: None, options };
+    let request = Request {
+        source: root(),
+        target: &folder,
+        scope,
+        revision_steps: None,
+        clock_reset: None,
+        shard: None,
+        options,
+    };
     let report = restore(environment, request, &Interrupt::default())?;
     if report.restored.instance <= reference.last() {
         return Err("revisions would be reused".into());

@@ -59,7 +59,7 @@ impl Coverage {
             Coverage::All | Coverage::Shard(_) => return None,
         };
         Some(format!(
-            "{subject} covers only {shard}; repeat it with --connect set to a server of each other shard, which \
+            "{subject} covers only {shard}; to reach another shard, set --connect to one of its servers, which \
              `skink status --connect {address}` lists"
         ))
     }

@@ -1,4 +1,4 @@
-//! The three replica processes of the cluster or of a shard, which keep their ports and data directories across restarts.
+//! The three replica processes of a cluster or shard, which keep their ports and data directories across restarts.
 
 use crate::client::show::{self, ReplicaRow, ShowError};
 use crate::client::{Client, Timeouts};

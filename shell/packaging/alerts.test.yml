@@ -90,6 +90,21 @@ tests:
           - {labels: '{alertname="SkinkCertificateExpiring"}', value: 1}
           - {labels: '{alertname="SkinkCertificateExpired"}', value: 1}
 
+  - name: problems between shards fire alerts
+    interval: 1m
+    input_series:
+      - {series: 'skink_alarm{name="shard_overlap"}', values: 1x5}
+      - {series: 'skink_shard_unreachable{shard="a"}', values: 1x5}
+      - {series: 'skink_shard_unreachable{shard="b"}', values: 0x5}
+      - {series: 'skink_shard_map_stale', values: 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SkinkShardOverlap"}', value: 1}
+          - {labels: '{alertname="SkinkShardUnreachable"}', value: 1}
+          - {labels: '{alertname="SkinkShardMapStale"}', value: 1}
+
   - name: overload gives early warnings
     interval: 1m
     input_series:

@@ -178,6 +178,26 @@ groups:
         annotations:
           summary: "The users of {{ $labels.instance }} differ from those in its file or on another replica."
           description: Give every replica the same valid ACL file or password file.
+      - alert: SkinkShardOverlap
+        expr: skink_alarm{name="shard_overlap"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is active for slots that another shard serves."
+          description: Stop the cluster whose data is wrong, or correct the shard map.
+      - alert: SkinkShardUnreachable
+        expr: skink_shard_unreachable == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot poll shard {{ $labels.shard }}, so clients may miss its failovers."
+          description: See shard_poll_error in INFO cluster.
+      - alert: SkinkShardMapStale
+        expr: skink_shard_map_stale == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The shard map of {{ $labels.instance }} is invalid or out of date."
+          description: See shard_map_error in INFO cluster.
       - alert: SkinkCertificateExpiring
         expr: skink_alarm{name="certificate_expiring"} == 1
         labels: {severity: warning}

@@ -50,6 +50,9 @@ pub struct ClientTerms {
     pub has_tls: bool,
     /// Whether clients need a certificate.
     pub verifies_clients: bool,
+    /// Whether it answers the Redis Cluster protocol. This is not sent, so it is known only of the local replica.
+    #[serde(skip)]
+    pub is_redis_cluster: bool,
 }
 
 impl Advertised {
@@ -57,9 +60,9 @@ impl Advertised {
     pub(crate) fn conflicts(&self, peer: &Advertised) -> impl Iterator<Item = &'static str> {
         let (ours, theirs) = (&self.terms, &peer.terms);
         let names = ours.master_name.as_ref().zip(theirs.master_name.as_ref());
-        // Only sentinels hand out the addresses.
+        // Only sentinels and the Redis Cluster protocol hand out the addresses.
         let sentinels = self.sentinel.as_ref().zip(peer.sentinel.as_ref());
-        let clients = sentinels.map(|_| (&self.client, &peer.client));
+        let clients = (sentinels.is_some() || ours.is_redis_cluster).then_some((&self.client, &peer.client));
         let clash = |(a, b): (&Endpoint, &Endpoint)| a == b || a.is_loopback() != b.is_loopback();
         [
             (self.sentinel.is_some() != peer.sentinel.is_some(), "set --sentinel-listen on both"),

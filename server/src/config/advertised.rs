@@ -1,4 +1,4 @@
-//! The addresses that a server advertises to Sentinel clients, and their defaults.
+//! The addresses that a server advertises to Sentinel and Redis Cluster clients, and their defaults.
 
 use super::ServerConfig;
 use skink_replication::types::address::{Advertised, ClientTerms, Endpoint};
@@ -19,6 +19,7 @@ impl ServerConfig {
             master_name: self.sentinel.as_ref().map(|config| config.name.clone()),
             has_tls: self.certificate.is_some(),
             verifies_clients: self.client_ca.is_some(),
+            is_redis_cluster: self.sharding.is_some(),
         };
         Advertised { client, sentinel, terms }
     }

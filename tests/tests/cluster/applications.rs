@@ -1,6 +1,8 @@
 //! Applications in Python, Node and Rust that find the cluster through Sentinel, with the examples of
-//! `docs/guide/clients.md` and with their libraries' default settings.
+//! `docs/guide/clients.md` and with their libraries' default settings. The `cluster_` modules use Redis Cluster mode.
 
+pub mod cluster_clients;
+mod cluster_failover;
 #[path = "../../../docs/examples/connect.rs"]
 mod example;
 mod frameworks;

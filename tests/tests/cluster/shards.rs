@@ -3,3 +3,4 @@
 mod checks;
 mod state;
 mod tools;
+mod topology;

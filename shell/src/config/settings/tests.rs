@@ -115,6 +115,29 @@ fn client_ca_needs_certificates_for_server_and_peers() {
 }
 
 #[test]
+fn shard_settings_need_each_other() {
+    let shard = "--shard a --shard-map m";
+    for (line, expected) in [
+        ("--shard a", "--shard needs --shard-map"),
+        ("--shard-map m", "--shard-map needs --shard"),
+        ("--redis-cluster --shard-ca c", "--shard-ca needs --shard-map"),
+        ("--shard-password-file p", "--shard-password-file needs --shard-map"),
+        (&format!("{shard} --redis-cluster false"), "a shard always answers"),
+        (&format!("{shard} --shard-user u"), "--shard-user needs --shard-password-file"),
+        (&format!("{shard} --shard-cert c"), "--shard-cert needs --shard-ca"),
+        (&format!("{shard} --tls-cert c"), "--shard-map with --tls-cert needs --shard-ca"),
+    ] {
+        assert!(error(line).contains(expected), "{line}: {}", error(line));
+    }
+    let secured = format!("{shard} --acl-file a --tls-cert c --tls-client-ca a --shard-ca a");
+    let lacking = warnings(&secured).concat();
+    assert!(lacking.contains("--shard-password-file") && lacking.contains("--shard-cert"), "{lacking}");
+    let complete = format!("{secured} --shard-password-file p --shard-cert c --listen 0.0.0.0:1");
+    assert!(warnings(&complete).is_empty());
+    assert!(warnings(&format!("{complete} --advertise localhost:1")).concat().contains("only this machine can reach"));
+}
+
+#[test]
 fn client_and_peer_ports_must_differ() {
     let cluster = format!("--replica 1 --cluster {LOCAL}");
     assert!(error(&format!("{cluster} --listen 127.0.0.1:7401")).contains("for clients and for other replicas"));

@@ -3,7 +3,7 @@
 use super::{Service, finish, skink};
 use crate::access::monitoring::get;
 use skink_tests::cluster::REPLICAS;
-use skink_tests::{Cluster, Watchdog, tools};
+use skink_tests::{Shards, Watchdog, tools};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../shell/packaging");
 
@@ -48,7 +48,8 @@ fn commented_settings_in_shipped_configuration_are_valid() {
 fn alert_rules_use_only_exported_metrics() {
     let _watchdog = Watchdog::minutes(5, "alert_rules_use_only_exported_metrics");
     let small = ["--segments", "4", "--log-file-mb", "2", "--max-value-mb", "1", "--metrics-listen", "127.0.0.1:0"];
-    let cluster = Cluster::start(&small);
+    let shards = Shards::of_clusters(&small);
+    let cluster = &shards.low;
     assert_eq!(cluster.wire(REPLICAS[0]).say("SET k v"), "+OK\\r\\n");
     let address = crate::access::monitoring::metrics_address(&cluster.server(REPLICAS[0]).log()).unwrap();
     let (_, metrics) = get(&address, "GET", "/metrics");

@@ -135,7 +135,7 @@ fn samples_of_version_7() -> Vec<PeerMessage> {
 
 fn addresses(host: &str) -> PeerMessage {
     let [client, sentinel] = [7379, 27379].map(|port| Endpoint { host: host.into(), port });
-    let terms = ClientTerms { master_name: Some("skink".into()), has_tls: true, verifies_clients: false };
+    let terms = ClientTerms { master_name: Some("skink".into()), has_tls: true, ..ClientTerms::default() };
     PeerMessage::Addresses(Advertised { client, sentinel: Some(sentinel), terms })
 }
 

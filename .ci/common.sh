@@ -10,8 +10,8 @@ sidekiq=$tools/sidekiq-7.3
 export PATH="$sidekiq/bin:$PATH:$tools/bin" RUBYLIB="$sidekiq/lib"
 
 # `from_conda PACKAGE PROGRAM NAME [ENVIRONMENT]` puts one program of a conda-forge package on the PATH, as NAME. The
-# package's other programs stay off it, because they would shadow Debian's redis-server and redis-cli. ENVIRONMENT is the
-# NAME of an earlier call for the same package.
+# package's other programs stay off it, because they would shadow Debian's redis-server and redis-cli. ENVIRONMENT is
+# the NAME of an earlier call for the same package.
 from_conda() {
     if command -v "$3" > /dev/null; then return; fi
     local prefix=$tools/${4:-$3}

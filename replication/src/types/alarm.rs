@@ -150,7 +150,7 @@ impl Alarm {
             Alarm::ClockSkew => "synchronize all machines with the same time server; no restart is needed",
             Alarm::SlowDisk => "check the disk, its IO limits and what else uses it, or replace it",
             Alarm::ShardOverlap => {
-                "stop the cluster whose data is wrong, such as one restored from before a split, or correct the shard map"
+                "stop the cluster whose data is wrong, such as one restored from before a split, or correct the map"
             }
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {

@@ -1,5 +1,5 @@
-//! The alarms that the server detects itself (connection limit, users, certificates, low disk space, overlapping shards),
-//! and the rows of `SHOW ALARMS`.
+//! The alarms that the server detects itself (connection limit, users, certificates, low disk space, overlapping
+//! shards), and the rows of `SHOW ALARMS`.
 
 use crate::activity::trouble::Counts;
 use crate::context::ServerContext;

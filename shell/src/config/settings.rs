@@ -46,8 +46,8 @@ pub struct Settings {
     /// Address to listen on for clients; port 0 picks a free port [default: 127.0.0.1:7379]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: Option<ListenAddress>,
-    /// Address at which clients reach this server, which sentinels give them [default: --listen; if that is a wildcard,
-    /// with this replica's host in --cluster]
+    /// Address at which clients reach this server, which sentinels and shards give them [default: --listen; if that is
+    /// a wildcard, with this replica's host in --cluster]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<PeerAddress>,
     /// Address to listen on for Redis Sentinel clients, which fail over to another replica [default: none]

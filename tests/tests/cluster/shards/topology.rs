@@ -4,6 +4,7 @@ use crate::SMALL;
 use redis::Value;
 use skink_tests::cluster::{Addresses, REPLICAS, others, wait_until};
 use skink_tests::shards::{HALVES, map_entry};
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Certificates, Cluster, RedisServer, Server, Shards, Watchdog, Wire, server};
 use std::fs;
 use std::io::Write;
@@ -138,6 +139,23 @@ fn shards_follow_each_others_primaries() {
     assert!(ask(&watcher, "CLUSTER INFO").starts_with("cluster_state:ok"));
     assert_eq!(shards.high.wire(1).insist_on("SET a 1"), "+OK\\r\\n");
     assert_eq!(shards.high.info(1, "ready").unwrap(), "1");
+}
+
+#[test]
+#[ignore = "needs root, to mount a disk"]
+fn replica_with_a_full_disk_sends_writers_to_the_primary() {
+    let _watchdog = Watchdog::minutes(5, "replica_with_a_full_disk_sends_writers_to_the_primary");
+    let disk = SmallDisk::mount(40);
+    let data =
+        |folder: &Path, replica| if replica == 3 { disk.path("data") } else { folder.join(format!("{replica}")) };
+    let cluster = Cluster::start_on(&[SMALL, &["--redis-cluster"]].concat(), data);
+    let full = cluster.addresses().client(3);
+    wait_for(&full, "SET b 1", "+OK");
+    disk.put("filler", 40 << 20);
+    wait_for(&full, "SET b 1", "-MOVED 3300");
+    let is_unlisted = || slots(cluster.server(3)).first().is_some_and(|range| !range.contains(&full));
+    wait_until("the replica to be unlisted", is_unlisted, String::new);
+    wait_for(&full, "CLUSTER NODES", &format!("{full}@0 myself,slave"));
 }
 
 #[test]

@@ -20,9 +20,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// Time to connect and log in. It exceeds the second for which a server may delay a login after wrong passwords.
+/// Time to connect and log in, and again for the first report. It exceeds the second for which a server may delay a
+/// login after wrong passwords.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Time for a reply, after which the next member is asked.
+/// Time for each later report, after which the next member is asked.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum length of a reply, in bytes. Fifteen members with the longest host names take 5 KiB.
 const MAX_REPLY_LEN: u64 = 16 << 10;
@@ -99,7 +100,7 @@ impl Connector {
                     Box::new(TlsConnector::from(config.get()).connect(name, socket).await?)
                 }
             };
-            let mut link = Link(BufReader::new(stream));
+            let mut link = Link { stream: BufReader::new(stream), timeout: OPEN_TIMEOUT };
             if let Some(password) = &self.password {
                 link.call(&[b"AUTH", self.user.as_bytes(), &password.get()]).await?;
             }
@@ -122,12 +123,17 @@ trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 
 /// An open connection. It must be dropped after an error.
-pub(super) struct Link(BufReader<Box<dyn Stream>>);
+pub(super) struct Link {
+    stream: BufReader<Box<dyn Stream>>,
+    /// The time for the next report.
+    timeout: Duration,
+}
 
 impl Link {
     /// Returns the server's encoded report.
     pub(super) async fn poll(&mut self) -> io::Result<Vec<u8>> {
-        timeout(REPLY_TIMEOUT, self.call(&[b"CLUSTER", b"MYSHARD"])).await.map_err(|_| io::ErrorKind::TimedOut)?
+        let limit = std::mem::replace(&mut self.timeout, REPLY_TIMEOUT);
+        timeout(limit, self.call(&[b"CLUSTER", b"MYSHARD"])).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 
     /// Sends a request whose reply is a status or a string of one line, and returns that line.
@@ -136,8 +142,8 @@ impl Link {
         let mut writer = ReplyWriter::new(&mut request, ProtocolVersion::Resp2);
         writer.array(arguments.len());
         arguments.iter().for_each(|argument| writer.bulk(argument));
-        self.0.write_all(&request).await?;
-        self.0.flush().await?;
+        self.stream.write_all(&request).await?;
+        self.stream.flush().await?;
         let line = self.read_line().await?;
         match line.split_first() {
             Some((b'+', _)) => Ok(line),
@@ -149,7 +155,7 @@ impl Link {
 
     async fn read_line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        let len = (&mut self.0).take(MAX_REPLY_LEN).read_until(b'\n', &mut line).await?;
+        let len = (&mut self.stream).take(MAX_REPLY_LEN).read_until(b'\n', &mut line).await?;
         match line.strip_suffix(b"\r\n") {
             Some(text) => Ok(text.to_vec()),
             None if len == 0 => Err(io::Error::other("the server closed the connection")),

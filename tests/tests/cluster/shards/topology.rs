@@ -5,7 +5,7 @@ use redis::Value;
 use skink_tests::cluster::{Addresses, REPLICAS, others, wait_until};
 use skink_tests::shards::{HALVES, map_entry};
 use skink_tests::small_disk::SmallDisk;
-use skink_tests::{Certificates, Cluster, RedisServer, Server, Shards, Watchdog, Wire, server};
+use skink_tests::{Certificates, Cluster, RedisServer, Server, Shards, Watchdog, Wire};
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
@@ -142,7 +142,7 @@ fn shards_follow_each_others_primaries() {
 }
 
 #[test]
-#[ignore = "needs root, to mount a disk"]
+#[ignore = "needs root to mount a file system"]
 fn replica_with_a_full_disk_sends_writers_to_the_primary() {
     let _watchdog = Watchdog::minutes(5, "replica_with_a_full_disk_sends_writers_to_the_primary");
     let disk = SmallDisk::mount(40);
@@ -189,7 +189,7 @@ fn map_is_reloaded_and_wrong_servers_are_not_trusted() {
     metrics.send(b"GET /metrics HTTP/1.0\r\n\r\n");
     let metrics = String::from_utf8(metrics.rest()).unwrap();
     assert!(metrics.contains("\nskink_shard_map_stale 1\n") && metrics.contains("_unreachable{shard=\"high\"} 1\n"));
-    assert_eq!(server::run(["status", "--connect", &own]).code, Some(0));
+    assert!(metrics.contains("\nskink_ready 1\n") && metrics.contains("{name=\"shard_overlap\"} 0\n"));
 
     // The map neither adds slots to a shard nor takes any away.
     write_map(&map, &[("low", "100-16383", &own), ("high", "0-99", &unsharded)]);
@@ -213,13 +213,13 @@ fn slots_go_to_another_shard_only_once_that_is_active() {
 
     let _first = start_shard("first", &map, &first, &[]);
     wait_for_slots(&stale, &[format!("0-8191 {first}"), format!("8192-16383 {old}")]);
-    wait_for(&old, "INFO", "alarms:shard_overlap");
+    wait_for(&old, "INFO", "shard_overlap");
     stale.kill9();
     stale.restart();
     stale.wire().exchange("SET b 1; SET a 1", &format!("-MOVED 3300 {first}; +OK"));
 
     // A cluster that is not a shard uses the map only when it is no longer active.
-    wait_for(&whole, "INFO", "alarms:shard_overlap");
+    wait_for(&whole, "INFO", "shard_overlap");
     assert_eq!(slots(&unsharded), [format!("0-16383 {whole}")]);
     let mut wire = unsharded.wire();
     wire.exchange("SET b 1; SHARD RETIRE 7; SHARD REPLACE 7", "+OK; +OK; +OK");

@@ -197,3 +197,51 @@ impl Command {
         self.is_data_request().then_some(Reply::Failed(CommandError::Inactive))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::ShardState::{Active, Pending, Replaced, Retired};
+    use super::SplitStep::{Activate, Cancel, Replace, Retire};
+    use super::{EndedSplits, MAX_ENDED_SPLITS, ShardChange, ShardState, SplitId, SplitStep};
+
+    const ONE: SplitId = SplitId(1);
+    const OTHER: SplitId = SplitId(2);
+
+    type State = (ShardState, EndedSplits);
+
+    fn after((state, ended): State, step: SplitStep, split: SplitId) -> Option<State> {
+        ShardChange { step, split, last_ended: ended.last() }.apply(state, ended).ok()
+    }
+
+    #[test]
+    fn steps_follow_the_diagram_and_can_be_repeated() {
+        for (state, expected) in [
+            (Active, [Some(Retired(ONE)), Some(Active), None, Some(Active)]),
+            (Retired(ONE), [Some(Retired(ONE)), Some(Active), Some(Replaced(ONE)), None]),
+            (Replaced(ONE), [None, None, Some(Replaced(ONE)), None]),
+            (Pending(ONE), [None, None, None, Some(Active)]),
+            (Retired(OTHER), [None; 4]),
+            (Replaced(OTHER), [None; 4]),
+            (Pending(OTHER), [None; 4]),
+        ] {
+            for (step, expected) in [Retire, Cancel, Replace, Activate].into_iter().zip(expected) {
+                let once = after((state, EndedSplits::default()), step, ONE);
+                assert_eq!(once.map(|(state, _)| state), expected, "{step:?} while {state}");
+                assert_eq!(once.and_then(|once| after(once, step, ONE)), once, "{step:?} again");
+            }
+        }
+    }
+
+    #[test]
+    fn late_retirement_is_refused() {
+        for (state, step) in [(Retired(ONE), Cancel), (Active, Cancel), (Pending(ONE), Activate)] {
+            let mut state = after((state, EndedSplits::default()), step, ONE).unwrap();
+            let stranded = ShardChange { step: Retire, split: SplitId(99), last_ended: None };
+            assert!(stranded.apply(state.0, state.1).is_err());
+            for later in (2..).map(SplitId).take(MAX_ENDED_SPLITS) {
+                assert_eq!(after(state, Retire, ONE), None);
+                state = after(after(state, Retire, later).unwrap(), Cancel, later).unwrap();
+            }
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use crate::command::{
     ClusterVersion, Command, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome, Range,
-    Reply, Settings, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
+    Reply, Settings, ShardState, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -78,6 +78,9 @@ impl MapState {
 
     /// Evaluates a command without applying its effects.
     pub fn evaluate(&self, command: &Command, context: Context) -> Outcome {
+        if let Some(reply) = self.refusal(command, context) {
+            return Outcome { reply, effects: Effects::new(), messages: Vec::new() };
+        }
         match evaluate(command, self, context) {
             Ok(outcome) => outcome,
             Err(fault) => unreachable!("a map has no faults: {fault}"),
@@ -107,6 +110,9 @@ impl MapState {
 
     /// Like [`MapState::execute`], but also returns the units of [work](crate::command::MAX_WORK) charged.
     pub fn execute_with_work(&mut self, command: &Command, context: Context) -> (Reply, u64) {
+        if let Some(reply) = self.refusal(command, context) {
+            return (reply, 0);
+        }
         let (outcome, work) = evaluate_with_work(command, self, context, None).expect("a map has no faults");
         self.commit(command, outcome.effects, context);
         (outcome.reply, work)
@@ -118,6 +124,10 @@ impl MapState {
             self.apply(effect, context);
         }
         self.settings = self.settings.after(&command.action).unwrap_or(self.settings);
+    }
+
+    fn refusal(&self, command: &Command, context: Context) -> Option<Reply> {
+        (self.settings.shard_state != ShardState::Active).then(|| command.refusal_while_inactive(context)).flatten()
     }
 
     fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {

@@ -160,7 +160,7 @@ impl ClusterStatus {
 /// Counts, since a replica started, of the events that may have made clients' requests fail.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Incidents {
-    /// The replica began to refuse requests for lack of a quorum or a leader.
+    /// The replica began to refuse requests for lack of a quorum or a leader, or because its cluster has retired.
     pub outages: u64,
     /// The replica lost its leader, or learned of a new one.
     pub leader_changes: u64,

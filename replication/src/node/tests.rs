@@ -41,6 +41,7 @@ mod removals;
 mod repair;
 mod replay;
 mod restored;
+mod retirement;
 mod scripts;
 mod secondary_donors;
 mod standalone;

@@ -11,7 +11,7 @@ use crate::proxy::errors::report_fault;
 use crate::proxy::redelivery::{Deletion, Ledger, Returner, TakePermit};
 use crate::proxy::{Completion, Mailbox, Proxy};
 use skink_engine::command::family::delivery::{DROPPED, RETURNED};
-use skink_engine::command::{Command, Reply, Settings, ShardState};
+use skink_engine::command::{Command, Reply};
 use skink_engine::key::Space;
 use skink_replication::batch::admission::Basis;
 use skink_replication::cluster::status::Incidents;
@@ -94,8 +94,6 @@ async fn delete_confirmed(context: &ThreadContext) {
 async fn end_quiet_periods(context: &ThreadContext) {
     let ThreadContext { server, deliveries, request_clock, .. } = context;
     let refused_commands = || server.counters.sum(|counters| &counters.refused);
-    let store = server.replica.engine().store();
-    let mut ended_splits = store.settings().ended_splits;
     while !deliveries.ledger.borrow().is_idle(server.started.elapsed()) {
         let (began, refused) = (server.started.elapsed(), refused_commands());
         let request_time = request_clock.now();
@@ -111,11 +109,7 @@ async fn end_quiet_periods(context: &ThreadContext) {
         if server.replica.stalled_for().max(waited) >= UNREADY_AFTER_STALL {
             deliveries.stalls.update(|count| count + 1);
         }
-        // A retirement that was cancelled in the meantime has left an ended split.
-        let Settings { shard_state, ended_splits: ended_now, .. } = store.settings();
-        let was_inactive =
-            std::mem::replace(&mut ended_splits, ended_now) != ended_now || shard_state != ShardState::Active;
-        if was_inactive || refused_commands() != refused || server.replica.admit(false).is_err() {
+        if refused_commands() != refused || server.replica.admit(false).is_err() {
             deliveries.refusals.update(|count| count + 1);
         }
         if let Some(has_passed) = has_passed {

@@ -84,6 +84,12 @@ impl Connection {
         self.pipeline.calls_mut().deny();
         if let Ok(Request::Connection(ConnectionRequest::Watch(keys), _)) = request {
             self.watches.refuse(self.session.database(), keys);
+        } else if let Ok(Request::Execute { command, .. }) = request
+            && self.context.server.redelivery.covers(command)
+            && !self.transaction.is_open()
+        {
+            // A worker that asks for another job has recorded its last one.
+            self.context.deliveries.begin_pop(self.client.id());
         } else if spec.rules.in_multi == InMulti::Ends {
             self.transaction.discard(&mut self.watches);
         }

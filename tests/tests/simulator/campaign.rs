@@ -48,6 +48,8 @@ pub struct Done {
     pub large_calls: u64,
     /// Keyspace notifications that replicas have released.
     pub events: usize,
+    /// Requests that a retired cluster has refused.
+    pub refused_while_retired: u64,
     pub trees: Trees,
     pub jobs: Jobs,
     pub finalization: Finalization,
@@ -121,6 +123,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             merged_spans: world.merged_spans,
             large_calls: world.reference.large_calls(),
             events: world.events,
+            refused_while_retired: world.checkers.retirement.refused,
             trees,
             jobs: jobs::check(&world)?,
             finalization: world.finalization,

@@ -13,6 +13,7 @@ pub mod o1;
 pub mod o2;
 pub mod o3;
 pub mod o4;
+pub mod p1;
 pub mod point_in_time;
 pub mod reads;
 pub mod refused;
@@ -27,4 +28,5 @@ pub struct Checkers {
     pub states: s3::States,
     pub heard: reads::Heard,
     pub scripts: scripts::Calls,
+    pub retirement: p1::Retirement,
 }

@@ -9,11 +9,13 @@ use crate::operations::{Request, mostly_overwriting, outcome_of, random_request,
 use crate::plan::{MS, Plan};
 use crate::process::{PROXIES, QUEUE_PROXY};
 use crate::world::{Next, Told, World};
-use skink_engine::command::Reply;
+use skink_engine::command::{CommandError, Reply};
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
 use skink_replication::node::ReadView;
 use std::collections::BTreeMap;
 
+/// The reply of a cluster that is not active.
+pub const INACTIVE: Reply = Reply::Failed(CommandError::Inactive);
 /// Maximum number of in-flight batches per proxy.
 const MAX_IN_FLIGHT: usize = 4;
 
@@ -297,6 +299,12 @@ impl World {
             return Ok(());
         };
         self.note(|| format!("client {client} hears {replies:?}"));
+        let is_refused = !replies.is_empty() && replies.iter().all(|reply| *reply == INACTIVE);
+        self.checkers.retirement.check(invoked, is_refused)?;
+        if is_refused {
+            self.goes_elsewhere(client);
+            return Ok(());
+        }
         self.clients.answered += 1;
         let is_write = request.read().is_none();
         if let Some((object, action)) = request.tracked {

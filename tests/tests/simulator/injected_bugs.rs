@@ -41,10 +41,12 @@ pub enum InjectedBug {
     SendingConfirms,
     /// A delivery is confirmed when the client's kernel acknowledges its reply.
     ArrivalConfirms,
+    /// Reads do not check that the cluster is active.
+    ReadsIgnoreRetirement,
 }
 
 impl InjectedBug {
-    pub const ALL: [InjectedBug; 16] = [
+    pub const ALL: [InjectedBug; 17] = [
         InjectedBug::LogIsNotDurable,
         InjectedBug::ReadsDoNotWait,
         InjectedBug::ReadsIgnorePendingWrite,
@@ -61,6 +63,7 @@ impl InjectedBug {
         InjectedBug::UncertainIsRefused,
         InjectedBug::SendingConfirms,
         InjectedBug::ArrivalConfirms,
+        InjectedBug::ReadsIgnoreRetirement,
     ];
 
     /// Returns the checker that must detect this bug, if it targets a specific one.
@@ -72,6 +75,7 @@ impl InjectedBug {
             InjectedBug::StateIsNotEmpty => Some("S2"),
             InjectedBug::UncertainIsRefused => Some("REFUSED"),
             InjectedBug::SendingConfirms | InjectedBug::ArrivalConfirms => Some("JOBS"),
+            InjectedBug::ReadsIgnoreRetirement => Some("P1"),
             _ => None,
         }
     }

@@ -94,6 +94,7 @@ pub fn plan(seed: u64, members: usize) -> Plan {
         collections: false,
         scripts: true,
         queues: false,
+        retires: false,
         retention: None,
         has_lasting_faults: true,
         ..Plan::of_seed(seed, Rules::default(), None)

@@ -63,6 +63,8 @@ pub struct Plan {
     pub notifications: bool,
     /// Whether further clients produce and consume jobs.
     pub queues: bool,
+    /// Whether the operator retires the cluster and cancels that, over and over.
+    pub retires: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
     /// The cluster version at the start. Unless it is the newest, the operator tries to finalize the upgrade.
@@ -124,6 +126,9 @@ impl Plan {
             notifications: (seed % 31).is_multiple_of(3) && is_usual,
             // A flush deletes jobs, and runs with collections are the slowest already.
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
+            // Tests search the low seeds for events that need a cluster that serves.
+            retires: seed > crate::MAX_SEEDS && seed % 37 % 4 == 2 && is_usual
+                || bug == Some(InjectedBug::ReadsIgnoreRetirement),
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             version: match seed % 7 {
                 0..3 if is_usual => ClusterVersion::V7,

@@ -2,7 +2,7 @@
 
 use crate::deliveries::Deliveries;
 use bytes::Bytes;
-use skink_engine::command::{Command, Notifications};
+use skink_engine::command::{Command, Notifications, ShardChange};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
@@ -51,6 +51,7 @@ pub enum Input {
     Barrier(ReadBatch),
     Finalize,
     SetNotifications(Notifications),
+    ChangeShard(ShardChange),
     /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,

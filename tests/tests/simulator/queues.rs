@@ -7,6 +7,7 @@
 //! Another client pops from a string, and resets its connection before the error arrives.
 
 use crate::checkers::jobs::{job_of, queued};
+use crate::clients::INACTIVE;
 use crate::deliveries::{QUIET_PERIOD, RETURN_DELAY};
 use crate::injected_bugs::InjectedBug;
 use crate::plan::MS;
@@ -267,11 +268,11 @@ impl World {
         let is_connected = machine.process.is_some() && machine.life == recording.life;
         match self.queues.outcomes.remove(&recording.operation) {
             None if is_connected && self.now < recording.arrived + PATIENCE => State::Recording(recording),
-            Some(Ok(_)) => {
+            Some(Ok(reply)) if reply != INACTIVE => {
                 self.queues.received.insert(recording.job);
                 State::Idle
             }
-            None | Some(Err(_)) => {
+            _ => {
                 if recording.is_doubtful || has_peer_failed {
                     self.queues.dropped_after_incident += u64::from(counts.is_some());
                 } else if !has_grown(|counts| counts.refusals) {

@@ -170,6 +170,7 @@ impl World {
                 Input::SetNotifications(flags) => {
                     node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
                 }
+                Input::ChangeShard(change) => node.propose_cleanup(vec![Action::ChangeShard(change).into()], None),
                 Input::Sweep(keys) => node.sweep(keys),
                 Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {

@@ -5,12 +5,13 @@
 
 use crate::checkers::reads::Read;
 use crate::checkers::scripts::{Call, Fate, Observation, Run, TAG};
+use crate::clients::INACTIVE;
 use crate::plan::MS;
 use crate::process::Input;
 use crate::random_commands::RandomCommands;
 use crate::world::{Next, Told, World};
 use bytes::{Buf, Bytes};
-use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, Reply, StringCommand};
+use skink_engine::command::{Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
 use skink_engine::engine::{Draft, DraftError};
 use skink_replication::batch::round::{CallOutcome, Ending, Round};
 use skink_replication::batch::{Refusal, WriteError};
@@ -136,6 +137,7 @@ impl World {
             };
             self.checkers.scripts.calls[call].fate = fate;
             let Fate::Acknowledged(run) = fate else { continue };
+            self.checkers.retirement.check(invoked, false)?;
             self.scripts.acknowledged += 1;
             self.progress.calls.insert(at);
             // A call ends by reading the tag. As a read of its client, that orders it with all other requests.
@@ -197,6 +199,9 @@ impl World {
     }
 
     fn run_call(&mut self, call: usize, draft: &mut Draft) -> Result<Ending, DraftError> {
+        if self.plan.retires && draft.evaluate(&KeyspaceCommand::Exists { keys: Vec::new() }.into())? == INACTIVE {
+            return Ok(Ending::Refuse(Refusal::Unavailable("the cluster is not active".into())));
+        }
         let evaluate = |draft: &mut Draft, it: Command| draft.evaluate(&it).map(|reply| Observation::Reply(it, reply));
         let (number, mut seen) = (self.checkers.scripts.runs.len(), Vec::new());
         if self.plan.large_calls && call.is_multiple_of(4) {

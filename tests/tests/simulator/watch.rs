@@ -2,7 +2,7 @@
 
 use crate::checkers::linearizability::{self, Verdict};
 use crate::checkers::{acknowledged, e3, o2, o4, reads, refused, s2};
-use crate::clients::Abandoned;
+use crate::clients::{Abandoned, INACTIVE};
 use crate::history::{Ending, State};
 use crate::injected_bugs::InjectedBug;
 use crate::operations::ACCOUNTS;
@@ -235,7 +235,7 @@ impl World {
             self.checkers.scripts.check(&self.reference, FIRST)?;
         }
         for Abandoned { mut call, object, batch } in self.clients.take_abandoned() {
-            if batch.is_some_and(|batch| self.reference.executed(batch).is_some()) {
+            if batch.and_then(|batch| self.reference.executed(batch)).is_some_and(|it| it.replies[0] != INACTIVE) {
                 call.ending = Ending::Happened;
                 self.history.add(&object, call);
             }

@@ -12,10 +12,12 @@ use crate::plan::{MS, Plan};
 use crate::queues::{self, Queues};
 use crate::random::RandomStreams;
 use crate::reference::Reference;
+use crate::retirement;
 use crate::scripts::{self, Scripts};
 use crate::trace_hash::TraceHash;
 use crate::upgrade::Finalization;
 use bytes::Bytes;
+use skink_engine::command::SplitId;
 use skink_replication::batch::round::CallOutcome;
 use skink_replication::batch::{BatchOutcome, Refusal};
 use skink_replication::node::{ReadView, ReadyReads};
@@ -50,6 +52,7 @@ pub enum Next {
     Change,
     Finalize,
     SetNotifications,
+    Retirement(retirement::Event),
     Operate,
     Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
@@ -190,6 +193,9 @@ impl World {
         if plan.notifications {
             world.plan_in(100 * MS, Next::SetNotifications);
         }
+        if plan.retires {
+            world.plan_in(600 * MS, Next::Retirement(retirement::Event::Retire(SplitId(1))));
+        }
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
             world.plan_in(300 * MS, Next::Operate);
@@ -324,6 +330,10 @@ impl World {
             Next::Finalize => self.finalize(),
             Next::SetNotifications => {
                 self.set_notifications();
+                Ok(())
+            }
+            Next::Retirement(event) => {
+                self.retirement_event(event);
                 Ok(())
             }
             Next::Operate => self.operate(),

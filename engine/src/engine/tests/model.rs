@@ -2,7 +2,7 @@
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
 use crate::backup::verify::verify;
-use crate::command::{Command, Context, DatabaseCommand, Head, Reply};
+use crate::command::{Action, Command, Context, DatabaseCommand, Head, Reply, ShardChange, SplitId, SplitStep};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
@@ -126,7 +126,7 @@ impl World {
             Between::Reopen => self.reopen(),
             Between::Pin => {
                 let pin = self.engine.store().pin(instance(self.done.len()), self.now_ms());
-                self.pins.push((pin, self.model.clone(), self.now_ms()));
+                self.pins.push((pin, self.model.entries().clone().into(), self.now_ms()));
             }
             Between::Unpin => {
                 if !self.pins.is_empty() {
@@ -206,7 +206,12 @@ impl World {
 
     fn check_all(&self) {
         let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
-        check(&self.model, 0, |command| self.engine.store().execute(command, context).unwrap());
+        let store = self.engine.store();
+        assert_eq!(store.settings(), self.model.settings());
+        check(&self.model.entries().clone().into(), 0, |command| match store.check_active() {
+            Ok(()) => store.execute(command, context).unwrap(),
+            Err(_) => store.pin(instance(0), 0).read(command).unwrap(),
+        });
         // S3 holds for the files after a write-back.
         self.engine.store().write_back_for_cut().unwrap();
         assert_eq!(
@@ -247,6 +252,36 @@ pub(super) fn check(model: &Model, now_ms: u64, mut execute: impl FnMut(&Command
         assert_eq!(scanned, visible().map(|(name, _)| name.clone()).collect::<Vec<_>>());
         let count = model.visible(database, 0).count() as i64;
         assert_eq!(execute(&Command::new(database, DatabaseCommand::Count)), Reply::Integer(count));
+    }
+}
+
+/// Generates steps of a few splits, in any order.
+fn shard_change() -> impl Strategy<Value = ShardChange> {
+    let step = prop_oneof![8 => Just(SplitStep::Retire), 4 => Just(SplitStep::Cancel), 1 => Just(SplitStep::Replace)];
+    (step, 0..4_u64).prop_map(|(step, split)| ShardChange { step, split: SplitId(split), last_ended: None })
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 30, ..Config::default() })]
+
+    #[test]
+    #[ignore = "slow: takes a few seconds"]
+    fn engine_matches_model_across_retirements(
+        steps in history(40..=80),
+        between in vec((between(), proptest::option::weighted(0.15, shard_change())), 80),
+    ) {
+        let mut world = World::new();
+        for (mut step, (between, change)) in steps.into_iter().zip(between) {
+            if let Some(change) = change {
+                let last_ended = world.model.settings().ended_splits.last();
+                step.command = Action::ChangeShard(ShardChange { last_ended, ..change }).into();
+            }
+            world.step(step);
+            world.between(between);
+        }
+        world.between(Between::Cut);
+        world.checkpoint();
+        world.reopen();
     }
 }
 

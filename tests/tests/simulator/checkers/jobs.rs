@@ -1,6 +1,7 @@
 //! Redelivery loses no job: every pushed element is received, queued or held in a delivery, and none is held in the
 //! end. A lost job never reappears, so it is enough to check the end of a run.
 
+use crate::clients::INACTIVE;
 use crate::process::QUEUE_PROXY;
 use crate::queues::QUEUES;
 use crate::reference::UNEXPIRED;
@@ -31,7 +32,7 @@ pub fn job_of(reply: &Reply) -> Option<Bytes> {
 
 /// Returns the jobs in all queues.
 pub fn queued(model: &Model) -> Vec<Bytes> {
-    let mut model = model.clone();
+    let mut model = Model::from(model.entries().clone());
     let pop = ListCommand::PopFirst { keys: QUEUES.map(Bytes::from).into(), side: Side::Right, count: None }.into();
     std::iter::from_fn(|| job_of(&model.execute(&pop, UNEXPIRED))).collect()
 }
@@ -52,7 +53,7 @@ pub fn check(world: &World) -> Result<Jobs, String> {
     accounted.extend(queued(model));
     for (number, batch) in world.batches.iter().filter(|(_, batch)| batch.proxy == QUEUE_PROXY) {
         let Some(executed) = world.reference.executed(number) else { continue };
-        for (local, reply) in batch.commands.iter().zip(&executed.replies) {
+        for (local, reply) in batch.commands.iter().zip(&executed.replies).filter(|(_, reply)| **reply != INACTIVE) {
             match (&local.command.action, job_of(reply)) {
                 (Action::List(ListCommand::One { operation: ListOperation::Push { elements, .. }, .. }), _) => {
                     pushed.extend(elements.iter().cloned());

@@ -11,14 +11,19 @@ use skink_engine::testing::strategies::databases;
 /// Computes the state's digest by reading every key and delivery.
 pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     let mut sum = 0_u64;
+    let cut = engine.store().check_active().is_err().then(|| engine.store().pin(Instance::ZERO, UNEXPIRED.now_ms));
+    let read = |command: &Command| match &cut {
+        Some(cut) => cut.read(command),
+        None => engine.store().execute(command, UNEXPIRED),
+    };
     // Keys in any other database are wrong, and must show in the digest.
     let spaces = Space::databases().chain([Space::DELIVERIES]);
     for database in spaces.filter(|space| databases().contains(space) || engine.store().key_count_in(*space) > 0) {
         let all = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX));
-        let reply = engine.store().execute(&Command::new(database, all), UNEXPIRED)?;
+        let reply = read(&Command::new(database, all))?;
         let Reply::Entries { entries, is_truncated: false } = reply else { return Ok(Err(format!("S2: {reply:?}"))) };
         for entry in &entries {
-            sum = sum.wrapping_add(entry_digest(database, entry, |read| engine.store().execute(read, UNEXPIRED))?);
+            sum = sum.wrapping_add(entry_digest(database, entry, read)?);
         }
     }
     Ok(Ok(sum))

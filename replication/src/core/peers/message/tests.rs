@@ -19,7 +19,7 @@ use crate::types::header::{BatchId, Content, Header};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use proptest::prelude::*;
-use skink_engine::command::{ClusterVersion, Settings};
+use skink_engine::command::{Action, ClusterVersion, Settings, ShardChange, ShardState, SplitId, SplitStep};
 use skink_engine::engine::Headroom;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Generation;
@@ -45,6 +45,10 @@ fn samples() -> Vec<PeerMessage> {
     let part = Some(SegmentPart { generation: Generation(300), length: 1 << 34, offset, bytes: "part".into() });
     let copies = [SegmentCopy::Ask { instance, segment, offset }, SegmentCopy::Answer { instance, segment, part }];
     samples.extend(copies.map(PeerMessage::SegmentCopy));
+    let cancel = Action::ChangeShard(ShardChange { step: SplitStep::Cancel, split: SplitId(7), last_ended: None });
+    let cancelled = Settings::at(ClusterVersion::V8).after(&cancel).unwrap();
+    let settings = Settings { shard_state: ShardState::Retired(SplitId(300)), ..cancelled };
+    samples.push(Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings }).into());
     samples
 }
 

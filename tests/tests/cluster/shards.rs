@@ -1,6 +1,7 @@
 //! Shards, and the Redis Cluster protocol.
 
 mod checks;
+mod retirement;
 mod state;
 mod tools;
 mod topology;

@@ -105,7 +105,8 @@ fn retirement_under_load_binds_a_replica_that_missed_it() {
         for (replica, request) in REPLICAS.into_iter().flat_map(|replica| {
             ["INCR n", "EVAL return(redis.call('INCR',KEYS[1])) 1 n", "GET n"].map(|request| (replica, request))
         }) {
-            let (mut wire, is_retired, answered, uncertain) = (cluster.wire(replica), &is_retired, &answered, &uncertain);
+            let (mut wire, is_retired, answered, uncertain) =
+                (cluster.wire(replica), &is_retired, &answered, &uncertain);
             scope.spawn(move || {
                 loop {
                     let was_retired = is_retired.load(SeqCst);

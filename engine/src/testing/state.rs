@@ -126,7 +126,11 @@ impl MapState {
         self.settings = self.settings.after(&command.action).unwrap_or(self.settings);
     }
 
+    /// Returns the reply if the store would not evaluate the command.
     fn refusal(&self, command: &Command, context: Context) -> Option<Reply> {
+        if let Err(error) = self.settings.after(&command.action) {
+            return Some(Reply::Failed(error));
+        }
         (self.settings.shard_state != ShardState::Active).then(|| command.refusal_while_inactive(context)).flatten()
     }
 

@@ -381,6 +381,9 @@ const SHOWN: [Rule; 18] = [
 
 /// Asserts that the disabled rules or the bug are detected within `MAX_SEEDS` seeds, and prints the table row.
 fn notice(name: &dyn std::fmt::Debug, rules: &[Rule], bug: Option<InjectedBug>) {
+    if std::env::var("SKINK_SIM_RULE").is_ok_and(|only| only != format!("{name:?}")) {
+        return;
+    }
     let most = number("SKINK_SIM_RULES");
     let last = most.unwrap_or(MAX_SEEDS);
     match campaign::catch(Rules::without(rules), bug, last) {
@@ -400,9 +403,7 @@ fn injected_bugs_are_detected() {
 #[ignore = "slow: searches for a failing seed for each rule"]
 fn disabled_rules_are_detected() {
     let rules: &[Rule] = if number("SKINK_SIM_RULES").is_some() { Rule::ALL } else { &SHOWN };
-    let only = std::env::var("SKINK_SIM_RULE").ok();
-    let is_meant = |rule: &&Rule| only.as_ref().is_none_or(|only| *only == format!("{rule:?}"));
-    rules.iter().filter(is_meant).for_each(|rule| notice(rule, &[*rule], None));
+    rules.iter().for_each(|rule| notice(rule, &[*rule], None));
 }
 
 /// Summarizes all failures in `count` seeds from `first`, for when one failure is not enough for a diagnosis.

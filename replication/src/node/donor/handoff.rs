@@ -80,7 +80,7 @@ pub(crate) struct HandoffDonor {
     cuts: BTreeMap<ReplicaId, DonatedCut>,
     cut_requests: BTreeMap<ReplicaId, CutRequest>,
     /// Whether corruption was found in data that was to be served.
-    pub(in crate::node) is_corrupt: bool,
+    pub(crate) is_corrupt: bool,
     reader: Option<ChunkReader>,
     /// The peer for which the last chunk was started.
     last: Option<ReplicaId>,

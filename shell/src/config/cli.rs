@@ -70,6 +70,8 @@ pub enum Command {
     Replica(ReplicaArguments),
     /// Show the cluster version, or finalize a rolling upgrade.
     Upgrade(UpgradeArguments),
+    /// Split a cluster into shards: retire it, and then finish or cancel the split.
+    Split(SplitArguments),
     /// Create a CA, and TLS certificates for replicas, servers and clients.
     Certs(CertsArguments),
     /// Run three replicas under load, kill two in turn, corrupt one, and check that no write is lost.
@@ -348,6 +350,36 @@ pub struct UpgradeArguments {
     /// The servers, and how to authenticate.
     #[command(flatten)]
     pub connection: ConnectArguments,
+}
+
+/// Arguments of `skink split`.
+#[derive(Debug, Args)]
+pub struct SplitArguments {
+    /// The step of the split.
+    #[command(subcommand)]
+    pub command: SplitCommand,
+    /// The servers of the old cluster, and how to authenticate there and at the new shards.
+    #[command(flatten)]
+    pub connection: ConnectArguments,
+}
+
+/// The subcommands of `skink split`.
+#[derive(Debug, Subcommand)]
+pub enum SplitCommand {
+    /// Stop the cluster's data requests, so that a backup holds its final state.
+    Retire {
+        /// The new map, in which other shards have this cluster's slots.
+        #[arg(long, value_name = "FILE")]
+        shard_map: PathBuf,
+    },
+    /// Check the restored shards, and let them serve in place of the retired cluster. This cannot be undone.
+    Finish {
+        /// The new map.
+        #[arg(long, value_name = "FILE")]
+        shard_map: PathBuf,
+    },
+    /// Let the retired cluster serve again, unless the split is finished.
+    Cancel,
 }
 
 /// Arguments of `skink replica`.

@@ -61,9 +61,8 @@ fn wait_for_probe(addresses: Addresses, replica: usize, port: u16, path: &str) {
     wait_until(&format!("{path} of replica {replica}"), succeeds, || format!("{:?}", get()));
 }
 
-/// Logs in without `CLIENT SETINFO`, on which twemproxy would close the connection.
 fn connect(address: &str) -> RedisResult<Connection> {
-    let settings = redis::RedisConnectionInfo::default().set_password(PASSWORD).set_skip_set_lib_name();
+    let settings = redis::RedisConnectionInfo::default().set_password(PASSWORD);
     let info = format!("redis://{address}").parse::<redis::ConnectionInfo>()?.set_redis_settings(settings);
     let connection = redis::Client::open(info)?.get_connection_with_timeout(PATIENCE)?;
     connection.set_read_timeout(Some(PATIENCE))?;

@@ -174,10 +174,15 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_at(addresses: Addresses, options: &[&str]) -> Cluster {
-        let network = Network::new(addresses);
-        Cluster::begin(CURRENT, addresses, Some(network), None, [options; 3], |folder, replica| {
-            folder.join(format!("data-{replica}"))
-        })
+        Cluster::start_at_on(addresses, options, |folder, replica| folder.join(format!("data-{replica}")))
+    }
+
+    /// Like [`Cluster::start_at`], on the data directories that `data` returns.
+    ///
+    /// # Panics
+    /// Panics if a replica does not start.
+    pub fn start_at_on(addresses: Addresses, options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
+        Cluster::begin(CURRENT, addresses, Some(Network::new(addresses)), None, [options; 3], data)
     }
 
     /// Starts a new cluster in which every replica has a Sentinel port, at [`Addresses::sentinel`].

@@ -70,7 +70,6 @@ fn retire(old: &mut Server, parts: &[Shard]) -> Result<String, SplitError> {
         ShardState::Retired(split) => split,
         ShardState::Active => {
             old.check_splittable()?;
-            // An id is sent only once. A second request could arrive after a cancellation, and validate a stale backup.
             let split = SplitId(rand::random());
             old.change("RETIRE", split)?;
             split
@@ -131,9 +130,9 @@ fn check_ready(part: &Shard, split: SplitId, access: &Access) -> Result<(), Spli
         let server = Server::of_part(part, &address.to_string(), access)?;
         if server.state != ShardState::Pending(split) {
             return Err(SplitError::Refused(format!(
-                "{address} is {}, instead of pending for split {split}: restore it from a backup that was taken after \
+                "{address} is {}, instead of pending in split {split}: restore it from a backup that was taken after \
                  the latest `skink split retire`",
-                describe(server.state)
+                server.state
             )));
         }
         if !replicas.insert(server.info.field("replica_id")) {
@@ -162,13 +161,6 @@ fn activate(part: &Shard, split: SplitId, access: &Access) -> Result<(), SplitEr
 
 fn names(parts: &[Shard]) -> String {
     parts.iter().map(|part| part.name.as_str()).collect::<Vec<_>>().join(", ")
-}
-
-fn describe(state: ShardState) -> String {
-    match state.split() {
-        Some(split) => format!("{} for split {split}", state.name()),
-        None => state.name().into(),
-    }
 }
 
 /// A connection to a server, and what it has reported about its cluster.
@@ -272,6 +264,6 @@ impl Server {
             ShardState::Replaced(_) => "the new shards may have accepted writes, so only `skink split finish` is left",
             ShardState::Pending(_) => "connect to the old cluster instead",
         };
-        SplitError::Refused(format!("{} is {}: {advice}", self.client.address(), describe(self.state)))
+        SplitError::Refused(format!("{} is {}: {advice}", self.client.address(), self.state))
     }
 }

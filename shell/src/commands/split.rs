@@ -174,17 +174,15 @@ struct Server {
 
 impl Server {
     fn ask(mut client: Client) -> Result<Server, SplitError> {
-        let info = Info::ask_for(&mut client, &["server", "replication", "cluster", "keyspace"]);
-        let info = info.map_err(SplitError::Refused)?;
-        let split = info.field("shard_split").and_then(|split| split.parse().ok());
-        let Some(state) = info.field("shard_state").and_then(|name| ShardState::from_parts(&name, split)) else {
+        let info = Info::ask(&mut client).map_err(SplitError::Refused)?;
+        if info.field("shard_state").is_none() {
             return Err(SplitError::Refused(format!(
                 "{} does not use the Redis Cluster protocol: restart its replicas with --redis-cluster and \
                  --shard-map, and switch the clients to cluster mode",
                 client.address()
             )));
-        };
-        let slots = info.field("shard_slots").and_then(|slots| slots.parse().ok()).unwrap_or(SlotSet::ALL);
+        }
+        let (slots, state) = (info.shard().map_or(SlotSet::ALL, |shard| shard.slots), info.shard_state());
         Ok(Server { client, info, slots, state })
     }
 

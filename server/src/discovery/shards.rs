@@ -12,7 +12,7 @@
 //! | This cluster's, but polls show that the shard in the map has taken it over | That shard | `MOVED` |
 //! | This cluster's otherwise | This cluster | Its reply, or `CLUSTERDOWN` unless the cluster is active |
 //!
-//! The second row is the end of a split. It also stops an active shard that was restored from before its split (P1).
+//! The second row is the end of a split. It also stops an active cluster that was restored from before its split (P1).
 
 pub(crate) mod files;
 pub(crate) mod link;
@@ -105,11 +105,9 @@ impl Shards {
 
     /// Returns whether this server may accept requests for a slot. An active cluster that accepts them takes no lock.
     pub(crate) fn check(&self, slot: Slot) -> Result<(), Redirect> {
-        let keeps = |own: &SlotSet| {
-            own.contains(slot)
-                && (!self.is_superseded.load(Ordering::Relaxed) || self.owner(&self.entries.read(), slot).is_none())
-        };
-        let is_served = self.state() == ShardState::Active && self.own_slots().is_none_or(keeps);
+        let is_served = self.state() == ShardState::Active
+            && self.announced_slots().contains(slot)
+            && (!self.is_superseded.load(Ordering::Relaxed) || self.owner(&self.entries.read(), slot).is_none());
         if is_served { Ok(()) } else { Err(self.redirect(slot)) }
     }
 
@@ -131,16 +129,11 @@ impl Shards {
         self.own_slots().unwrap_or(&SlotSet::ALL)
     }
 
-    /// Returns whether the map is not used yet, because the cluster is not a shard and still serves all slots.
-    fn ignores_map(&self) -> bool {
-        self.own.is_none() && self.state() == ShardState::Active
-    }
-
     /// Returns the index of the remote that owns a slot, if one does.
     fn owner(&self, entries: &Entries, slot: Slot) -> Option<usize> {
         let index = entries.remotes.iter().position(|remote| remote.shard.slots.contains(slot))?;
         let is_own = self.announced_slots().contains(slot);
-        (!is_own || entries.remotes[index].supersedes() && !self.ignores_map()).then_some(index)
+        (!is_own || entries.remotes[index].supersedes()).then_some(index)
     }
 
     /// Returns the reply to a subcommand of `CLUSTER`. `local_ip` is the address at which the client reached this
@@ -238,9 +231,9 @@ impl Shards {
         let entries = self.entries.read();
         let rival = entries.remotes.iter().find(|remote| remote.supersedes() && self.state() == ShardState::Active)?;
         let Shard { name, slots, .. } = &rival.shard;
-        let effect =
-            if self.own.is_some() { "redirects them there" } else { "still serves them, as it is not a shard" };
-        Some(format!("shard {name} serves slots {slots}, of which this cluster has some too; this server {effect}"))
+        Some(format!(
+            "shard {name} serves slots {slots}, of which this cluster has some too; this server redirects them there"
+        ))
     }
 
     /// Blocks, for a limited time, until the shards that the map gives this cluster's slots to have been polled.

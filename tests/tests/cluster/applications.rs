@@ -3,6 +3,7 @@
 
 pub mod cluster_clients;
 mod cluster_failover;
+mod cluster_split;
 #[path = "../../../docs/examples/connect.rs"]
 mod example;
 mod frameworks;

@@ -2,6 +2,7 @@
 
 mod checks;
 mod retirement;
+pub mod split;
 mod state;
 mod tools;
 mod topology;

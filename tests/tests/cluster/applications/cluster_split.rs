@@ -38,7 +38,7 @@ fn running_clients_and_queues_follow_an_interrupted_split() {
     // The clients know only the shard that will be replaced.
     let mut clients = ClusterClients::start(&old_servers, &TAGS, Settings::Defaults);
     let (host, port) = host_and_port(&old_servers[0]);
-    let mut backlog = Program::start(writer::node("cluster_backlog.js").args([host, &port.to_string()]).args(TAGS));
+    let mut backlog = Program::start(writer::node("cluster_backlog.js").args([host, port.to_string()]).args(TAGS));
     assert_eq!(backlog.next().unwrap(), "half");
 
     let (first, second) = (Addresses::free(), Addresses::free());
@@ -81,7 +81,8 @@ fn running_clients_and_queues_follow_an_interrupted_split() {
     let mut first_shard = Cluster::start_at_on(first, &options("first"), data);
     assert!(refusal(files.split("finish")).contains("shard second is not ready"));
     let listen = second.client(1);
-    let second_shard = Server::on(files.path("second").as_ref(), &[options("second"), vec!["--listen", &listen]].concat());
+    let second_shard =
+        Server::on(files.path("second").as_ref(), &[options("second"), vec!["--listen", &listen]].concat());
     first_shard.kill9_all();
     first_shard.restart_all();
     first_shard.leader();

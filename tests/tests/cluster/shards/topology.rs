@@ -218,11 +218,12 @@ fn slots_go_to_another_shard_only_once_that_is_active() {
     stale.restart();
     stale.wire().exchange("SET b 1; SET a 1", &format!("-MOVED 3300 {first}; +OK"));
 
-    // A cluster that is not a shard uses the map only when it is no longer active.
+    // So does a cluster that is not a shard.
     wait_for(&whole, "INFO", "shard_overlap");
-    assert_eq!(slots(&unsharded), [format!("0-16383 {whole}")]);
+    assert_eq!(slots(&unsharded), [format!("0-8191 {first}"), format!("8192-16383 {whole}")]);
     let mut wire = unsharded.wire();
-    wire.exchange("SET b 1; SHARD RETIRE 7; SHARD REPLACE 7", "+OK; +OK; +OK");
+    wire.exchange("SET b 1; SET a 1", &format!("-MOVED 3300 {first}; +OK"));
+    wire.exchange("SHARD RETIRE 7; SHARD REPLACE 7", "+OK; +OK");
     wire.exchange("GET b; GET a", &format!("-MOVED 3300 {first}; -CLUSTERDOWN"));
     assert!(ask(&whole, "INFO cluster").contains("shard_state:replaced shard_split:0000000000000007"));
     let _second = start_shard("second", &map, &second, &[]);

@@ -314,7 +314,7 @@ impl Checkpoints {
         cut.is_shared = !core.paxos().is_standalone();
         self.last_of_all = cut.instance;
         self.digests.broadcast(&mut core.cx, digest_of(&cut));
-        core.cx.emit(Output::Checkpoint { cut, replies, turn });
+        core.cx.emit(Output::Checkpoint { cut: Box::new(cut), replies, turn });
     }
 
     /// Returns whether to take a checkpoint that releases segment files which compaction has replaced. A checkpoint
@@ -370,7 +370,7 @@ impl Checkpoints {
     pub(crate) fn cut_locally(&mut self, core: &mut Core) {
         let Some(cut) = self.cut_here(core) else { return };
         self.digests.note_local_digest(digest_of(&cut));
-        core.cx.emit(Output::Checkpoint { cut, replies: Vec::new(), turn: 0 });
+        core.cx.emit(Output::Checkpoint { cut: Box::new(cut), replies: Vec::new(), turn: 0 });
     }
 
     /// Returns whether a cut could not trim the WAL found at startup, because nothing has been written since. After one

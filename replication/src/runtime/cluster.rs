@@ -469,7 +469,7 @@ impl Runner {
                     callback(ready_reads, result);
                 }
                 Output::Checkpoint { cut, replies, turn } => {
-                    self.background.push(BackgroundJob::Checkpoint { cut, replies, turn });
+                    self.background.push(BackgroundJob::Checkpoint { cut: *cut, replies, turn });
                 }
                 Output::CheckIncoming(incoming) => self.background.push(BackgroundJob::CheckIncoming(incoming)),
                 Output::RemoveIncoming(checked) => self.background.push(BackgroundJob::RemoveIncoming(checked)),

@@ -61,7 +61,7 @@ pub enum Input {
 
 /// A job for the background thread.
 pub enum Job {
-    Checkpoint { cut: Cut, replies: Vec<CheckpointReply> },
+    Checkpoint { cut: Box<Cut>, replies: Vec<CheckpointReply> },
     CheckIncoming(Box<Incoming>),
 }
 

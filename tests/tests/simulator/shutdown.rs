@@ -33,7 +33,7 @@ impl World {
             return self.failed(at, &fault);
         }
         if let Some(cut) = process.node.last_cut() {
-            process.jobs.push_back(Job::Checkpoint { cut, replies: Vec::new() });
+            process.jobs.push_back(Job::Checkpoint { cut: Box::new(cut), replies: Vec::new() });
         }
         process.node.shut_down();
         self.note(|| format!("{at} is asked to stop"));

@@ -238,7 +238,7 @@ pub enum Output {
     /// Make a cut durable, then call [`Node::checkpoint_done`](crate::node::Node::checkpoint_done).
     Checkpoint {
         /// The cut.
-        cut: Cut,
+        cut: Box<Cut>,
         /// The callers that wait for the checkpoint.
         replies: Vec<CheckpointReply>,
         /// The number of replicas that write this checkpoint first. Writing slows a replica down, so replicas take

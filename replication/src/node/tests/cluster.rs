@@ -450,7 +450,7 @@ impl Cluster {
                 Output::Checkpoint { cut, replies, turn } => {
                     self.turns.push((own.get(), turn));
                     match &mut self.slow {
-                        Some(slow) => slow.push((own, cut)),
+                        Some(slow) => slow.push((own, *cut)),
                         None => {
                             if let Some(info) = self.save(own, &cut) {
                                 replies.into_iter().for_each(|reply| reply(Ok(info)));

@@ -150,7 +150,8 @@ impl Alarm {
             Alarm::ClockSkew => "synchronize all machines with the same time server; no restart is needed",
             Alarm::SlowDisk => "check the disk, its IO limits and what else uses it, or replace it",
             Alarm::ShardOverlap => {
-                "stop the cluster whose data is wrong, such as one restored from before a split, or correct the map"
+                "stop the cluster whose data is wrong, such as one restored from before a split or one founded empty; if \
+                 it is the other one, then send SIGHUP to this cluster's replicas"
             }
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {

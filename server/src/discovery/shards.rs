@@ -9,10 +9,11 @@
 //! | Slot | Owner | A request gets |
 //! | --- | --- | --- |
 //! | Not this cluster's | The shard in the map | `MOVED` |
-//! | This cluster's, but polls show that the shard in the map has taken it over | That shard | `MOVED` |
+//! | This cluster's before it was replaced, once polls show that the shard in the map serves it | That shard | `MOVED` |
 //! | This cluster's otherwise | This cluster | Its reply, or `CLUSTERDOWN` unless the cluster is active |
 //!
-//! The second row is the end of a split. It also stops an active cluster that was restored from before its split (P1).
+//! If polls show that another shard serves slots for which this cluster is active, one of the two has the wrong data.
+//! Neither can tell which, so this cluster refuses those slots (P1).
 
 pub(crate) mod files;
 pub(crate) mod link;
@@ -55,6 +56,9 @@ pub(crate) enum Redirect {
     /// No shard is known to serve it.
     #[error("CLUSTERDOWN Hash slot not served")]
     Down,
+    /// Both this cluster and another shard are active for it.
+    #[error("CLUSTERDOWN Another shard serves this slot too; see the alarm shard_overlap in `skink status`")]
+    Contested,
 }
 
 /// What an operator should know about the other shards.
@@ -105,15 +109,19 @@ impl Shards {
 
     /// Returns whether this server may accept requests for a slot. An active cluster that accepts them takes no lock.
     pub(crate) fn check(&self, slot: Slot) -> Result<(), Redirect> {
-        let is_served = self.state() == ShardState::Active
-            && self.announced_slots().contains(slot)
-            && (!self.is_superseded.load(Ordering::Relaxed) || self.owner(&self.entries.read(), slot).is_none());
-        if is_served { Ok(()) } else { Err(self.redirect(slot)) }
+        if self.state() != ShardState::Active || !self.announced_slots().contains(slot) {
+            return Err(self.redirect(slot));
+        }
+        let is_rival = |remote: &Remote| remote.supersedes() && remote.shard.slots.contains(slot);
+        if self.is_superseded.load(Ordering::Relaxed) && self.entries.read().remotes.iter().any(is_rival) {
+            return Err(Redirect::Contested);
+        }
+        Ok(())
     }
 
-    /// Returns whether [`Shards::check`] is sure to accept all of this cluster's slots.
+    /// Returns whether [`Shards::check`] is sure to redirect none of this cluster's slots.
     pub(crate) fn keeps_all_slots(&self) -> bool {
-        self.state() == ShardState::Active && !self.is_superseded.load(Ordering::Relaxed)
+        !matches!(self.state(), ShardState::Replaced(_))
     }
 
     /// Returns the answer to a request for a slot that this server does not serve.
@@ -133,7 +141,8 @@ impl Shards {
     fn owner(&self, entries: &Entries, slot: Slot) -> Option<usize> {
         let index = entries.remotes.iter().position(|remote| remote.shard.slots.contains(slot))?;
         let is_own = self.announced_slots().contains(slot);
-        (!is_own || entries.remotes[index].supersedes()).then_some(index)
+        let has_moved = matches!(self.state(), ShardState::Replaced(_)) && entries.remotes[index].supersedes();
+        (!is_own || has_moved).then_some(index)
     }
 
     /// Returns the reply to a subcommand of `CLUSTER`. `local_ip` is the address at which the client reached this
@@ -231,9 +240,7 @@ impl Shards {
         let entries = self.entries.read();
         let rival = entries.remotes.iter().find(|remote| remote.supersedes() && self.state() == ShardState::Active)?;
         let Shard { name, slots, .. } = &rival.shard;
-        Some(format!(
-            "shard {name} serves slots {slots}, of which this cluster has some too; this server redirects them there"
-        ))
+        Some(format!("shard {name} serves slots {slots}, of which this cluster has some too; this server refuses them"))
     }
 
     /// Blocks, for a limited time, until the shards that the map gives this cluster's slots to have been polled.
@@ -299,6 +306,10 @@ impl Shards {
                 Outcome::Failed(error) => {
                     if limiter.may_log() && self.needs(&remote) {
                         tracing::warn!("cannot poll shard {shard}, so its last known primary stays in use: {error}");
+                    }
+                    // The operator ends an overlap by stopping the other shard and reloading the map.
+                    if remote.contact == Contact::Awaited && self.state() == ShardState::Active {
+                        remote.forget_overlap();
                     }
                     remote.contact = Contact::Lost(error);
                     self.update(|entries| entries.remotes[index] = remote.clone());

@@ -9,12 +9,12 @@ use skink_engine::command::{ClusterVersion, ShardState};
 pub struct Info(String);
 
 impl Info {
-    /// Asks a server for the sections `server`, `replication`, `cluster` and `keyspace`.
+    /// Asks a server for the sections `server`, `replication`, `cluster`, `keyspace` and `skink`.
     ///
     /// # Errors
     /// Returns a description if the connection fails or the server refuses.
     pub fn ask(client: &mut Client) -> Result<Info, String> {
-        let reply = client.request(&[b"INFO", b"server", b"replication", b"cluster", b"keyspace"]);
+        let reply = client.request(&[b"INFO", b"server", b"replication", b"cluster", b"keyspace", b"skink"]);
         let reply = reply.map_err(|error| error.to_string())?;
         Info::of(&reply).ok_or_else(|| sanitize(&format!("the server answered INFO with: {reply}")))
     }

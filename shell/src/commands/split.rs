@@ -1,7 +1,8 @@
 //! `skink split`: the steps of a split that change the [`ShardState`] of the old cluster and of its parts.
 //!
-//! Each change is conditional on the state and the split's id, and is decided in that cluster's log. The checks here
-//! only catch mistakes before they cost time. Every step can be repeated after an interruption.
+//! Each change is conditional on the state and the split's id, and is decided in that cluster's log. Half of the id is
+//! a checksum of the parts, so a split can be finished only with those that it began with. Every step can be repeated
+//! after an interruption.
 
 use crate::client::info::Info;
 use crate::client::{Access, AccessError, Client, ClientError, ErrorCode, Reply, Timeouts, without_code};
@@ -10,6 +11,7 @@ use crate::terminal::report;
 use skink_engine::command::{ShardState, SplitId};
 use skink_engine::key::Space;
 use skink_engine::key::slot::SlotSet;
+use skink_replication::types::alarm::Alarm;
 use skink_server::{FileContents, Shard, ShardMap, ShardMapError};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -67,10 +69,10 @@ pub fn run(arguments: &SplitArguments) -> Result<ExitCode, SplitError> {
 
 fn retire(old: &mut Server, parts: &[Shard]) -> Result<String, SplitError> {
     let split = match old.state {
-        ShardState::Retired(split) => split,
+        ShardState::Retired(split) => old.check_parts(split, parts)?,
         ShardState::Active => {
             old.check_splittable()?;
-            let split = SplitId(rand::random());
+            let split = SplitId(u64::from(rand::random::<u32>()) << 32 | u64::from(checksum(parts)));
             old.change("RETIRE", split)?;
             split
         }
@@ -86,8 +88,9 @@ fn retire(old: &mut Server, parts: &[Shard]) -> Result<String, SplitError> {
 
 fn finish(old: &mut Server, parts: &[Shard], access: &Access) -> Result<String, SplitError> {
     let split = match old.state {
-        ShardState::Replaced(split) => split,
+        ShardState::Replaced(split) => old.check_parts(split, parts)?,
         ShardState::Retired(split) => {
+            old.check_parts(split, parts)?;
             for part in parts {
                 check_ready(part, split, access)
                     .map_err(|error| SplitError::NotReady(part.name.clone(), error.into()))?;
@@ -128,7 +131,15 @@ fn check_ready(part: &Shard, split: SplitId, access: &Access) -> Result<(), Spli
     let mut replicas = BTreeSet::new();
     for address in &part.servers {
         let server = Server::of_part(part, &address.to_string(), access)?;
-        if server.state != ShardState::Pending(split) {
+        // A part is already active if the old cluster was restored after an earlier run had passed the commit point.
+        let was_activated = server.info.field("shard_ended_split") == Some(split.to_string());
+        if server.state == ShardState::Active && !was_activated {
+            return Err(SplitError::Refused(format!(
+                "{address} is active, but does not come from split {split}. It may have accepted writes, so find out \
+                 where it comes from before you delete it, or give the part other servers"
+            )));
+        }
+        if server.state != ShardState::Pending(split) && !was_activated {
             return Err(SplitError::Refused(format!(
                 "{address} is {}, instead of pending in split {split}: restore it from a backup that was taken after \
                  the latest `skink split retire`",
@@ -139,6 +150,9 @@ fn check_ready(part: &Shard, split: SplitId, access: &Access) -> Result<(), Spli
             return Err(SplitError::Refused(format!(
                 "{address} and another of its servers are separate clusters: start them as the replicas of one"
             )));
+        }
+        if server.info.field("alarms").is_some_and(|alarms| alarms.split(',').any(|it| it == Alarm::DiskFull.name())) {
+            return Err(SplitError::Refused(format!("the disk of {address} is full; free some space")));
         }
         if server.info.field("leader_id").is_none_or(|leader| leader == "0") {
             return Err(SplitError::Refused(format!("{address} has no leader; check `skink status`")));
@@ -157,6 +171,11 @@ fn activate(part: &Shard, split: SplitId, access: &Access) -> Result<(), SplitEr
         }
     }
     result
+}
+
+/// Returns the CRC-32 of the parts' names and slots. Their servers may still be corrected.
+fn checksum(parts: &[Shard]) -> u32 {
+    crc32fast::hash(parts.iter().map(|part| format!("{} {};", part.name, part.slots)).collect::<String>().as_bytes())
 }
 
 fn names(parts: &[Shard]) -> String {
@@ -222,6 +241,19 @@ impl Server {
         Ok(parts)
     }
 
+    /// Returns `split` if it was begun for these parts.
+    fn check_parts(&self, split: SplitId, parts: &[Shard]) -> Result<SplitId, SplitError> {
+        if split.0 as u32 == checksum(parts) {
+            return Ok(split);
+        }
+        let advice = match self.state {
+            ShardState::Replaced(_) => "to split one of its parts, connect to that part",
+            _ => "use that split's map, or run `skink split cancel` and begin again",
+        };
+        let (address, state) = (self.client.address(), self.state);
+        Err(SplitError::Refused(format!("{address} is {state}, which has other parts than this map: {advice}")))
+    }
+
     /// Checks that the parts can be restored, and that clients will be sent to them.
     fn check_splittable(&mut self) -> Result<(), SplitError> {
         let mut others = (1..Space::DATABASE_COUNT).map(|number| format!("db{number}"));
@@ -259,7 +291,9 @@ impl Server {
         let advice = match self.state {
             ShardState::Active => "run `skink split retire` first, and restore the new shards from a later backup",
             ShardState::Retired(_) => "finish or cancel that split",
-            ShardState::Replaced(_) => "the new shards may have accepted writes, so only `skink split finish` is left",
+            ShardState::Replaced(_) => {
+                "its parts may have accepted writes, so that split cannot be undone. To split one of them, connect to it"
+            }
             ShardState::Pending(_) => "connect to the old cluster instead",
         };
         SplitError::Refused(format!("{} is {}: {advice}", self.client.address(), self.state))

@@ -31,6 +31,9 @@ impl Remote {
     /// Returns the state for an entry of a new map. What is known of a shard among the `previous` ones is kept.
     pub(super) fn new(shard: &Shard, previous: &[Remote]) -> Remote {
         match previous.iter().find(|it| it.shard.name == shard.name && it.shard.slots == shard.slots) {
+            Some(known) if known.supersedes => {
+                Remote { shard: shard.clone(), contact: Contact::Awaited, ..known.clone() }
+            }
             Some(known) => Remote { shard: shard.clone(), ..known.clone() },
             None => Remote { shard: shard.clone(), contact: Contact::Awaited, report: None, supersedes: false },
         }
@@ -45,6 +48,11 @@ impl Remote {
     /// Returns whether it has taken over the slots that it shares with this cluster.
     pub(super) fn supersedes(&self) -> bool {
         self.supersedes
+    }
+
+    /// Stops assuming that it has taken over any of this cluster's slots, until its next report.
+    pub(super) fn forget_overlap(&mut self) {
+        self.supersedes = false;
     }
 
     /// Returns its last known state.

@@ -21,6 +21,7 @@ pub(super) fn info(server: &ServerContext) -> Fields {
         ("shard_slots", shards.own_slots().map(ToString::to_string)),
         ("shard_state", Some(state.name().into())),
         ("shard_split", state.split().map(|split| split.to_string())),
+        ("shard_ended_split", server.replica.engine().store().settings().ended_splits.last().map(|it| it.to_string())),
         ("shards_unreachable", Some(unreachable.join(","))),
         ("shard_poll_error", failures.first().map(|(_, error)| text(error))),
         ("shard_map_error", map.as_ref().map(text)),

@@ -131,6 +131,45 @@ fn backup_of_a_cancelled_split_never_serves() {
 }
 
 #[test]
+fn finished_split_has_one_set_of_parts() {
+    let _watchdog = Watchdog::minutes(5, "finished_split_has_one_set_of_parts");
+    let (old, files, [low, high]) = unsharded();
+    succeed(files.split("retire"));
+    files.back_up("backup");
+    let parts = [files.start("backup", "low", &low), files.start("backup", "high", &high)];
+    succeed(files.split("finish"));
+    assert_eq!(parts[1].wire().say("SET a 1"), "+OK\\r\\n");
+
+    // The old cluster is lost, and restored from before the commit point.
+    drop(old);
+    succeed(run(["restore", &files.path("backup"), "--data", &files.path("again"), "--log-file-mb", "2"]));
+    let options = ["--listen", &files.old, "--redis-cluster", "--shard-map", &files.map];
+    let _old = Server::on(files.path("again").as_ref(), &[SMALL, &options].concat());
+    succeed(files.split("finish"));
+    assert_eq!(parts[1].wire().say("GET a"), "$1\\r\\n1\\r\\n");
+
+    // The next split is sent to the old cluster instead of its part.
+    let other = Addresses::free().client(1);
+    let map = fs::read_to_string(&files.map).unwrap();
+    fs::write(&files.map, map.replace("shards.high", "shards.other").replace(&high, &other)).unwrap();
+    let other = files.start("backup", "other", &other);
+    assert!(refusal(files.split("finish")).contains("connect to that part"));
+    assert!(other.wire().say("SET a 2").starts_with("-CLUSTERDOWN"));
+}
+
+#[test]
+fn active_server_is_not_taken_for_a_part() {
+    let _watchdog = Watchdog::minutes(5, "active_server_is_not_taken_for_a_part");
+    let (old, files, [low, _]) = unsharded();
+    succeed(files.split("retire"));
+    let careless = files.path("careless.toml");
+    fs::write(&careless, fs::read_to_string(&files.map).unwrap().replace("from_split = true", "")).unwrap();
+    let _empty = Server::start(&[SMALL, &["--listen", &low, "--shard", "low", "--shard-map", &careless]].concat());
+    assert!(refusal(files.split("finish")).contains("It may have accepted writes"));
+    assert!(old.wire().say("GET b").starts_with("-CLUSTERDOWN"));
+}
+
+#[test]
 fn mistakes_are_found_before_the_stop() {
     let _watchdog = Watchdog::minutes(5, "mistakes_are_found_before_the_stop");
     let (old, files, [low, _]) = unsharded();

@@ -198,8 +198,8 @@ fn map_is_reloaded_and_wrong_servers_are_not_trusted() {
 }
 
 #[test]
-fn slots_go_to_another_shard_only_once_that_is_active() {
-    let _watchdog = Watchdog::minutes(5, "slots_go_to_another_shard_only_once_that_is_active");
+fn only_a_replaced_cluster_gives_its_slots_to_another_shard() {
+    let _watchdog = Watchdog::minutes(5, "only_a_replaced_cluster_gives_its_slots_to_another_shard");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
     let [old, first, second, whole] = [1, 2, 3, 4].map(|it| addresses.client(it));
     let (old_map, map) = (folder.path().join("old"), folder.path().join("new"));
@@ -211,19 +211,25 @@ fn slots_go_to_another_shard_only_once_that_is_active() {
     let options = ["--listen", &whole, "--redis-cluster", "--shard-map", map.to_str().unwrap()];
     let unsharded = Server::start(&[SMALL, &options].concat());
 
-    let _first = start_shard("first", &map, &first, &[]);
-    wait_for_slots(&stale, &[format!("0-8191 {first}"), format!("8192-16383 {old}")]);
+    // An active cluster refuses the contested slots, and sends no client to its rival.
+    let mut rival = start_shard("first", &map, &first, &[]);
     wait_for(&old, "INFO", "shard_overlap");
     stale.kill9();
     stale.restart();
-    stale.wire().exchange("SET b 1; SET a 1", &format!("-MOVED 3300 {first}; +OK"));
-
-    // So does a cluster that is not a shard.
+    stale.wire().exchange("SET b 1; SET a 1", "-CLUSTERDOWN Another shard; +OK");
     wait_for(&whole, "INFO", "shard_overlap");
-    assert_eq!(slots(&unsharded), [format!("0-8191 {first}"), format!("8192-16383 {whole}")]);
+    assert_eq!(slots(&unsharded), [format!("0-16383 {whole}")]);
+
+    // Only a reload tells a rival that was stopped for good from one that has failed.
+    rival.kill9();
     let mut wire = unsharded.wire();
-    wire.exchange("SET b 1; SET a 1", &format!("-MOVED 3300 {first}; +OK"));
-    wire.exchange("SHARD RETIRE 7; SHARD REPLACE 7", "+OK; +OK");
+    wire.exchange("SET b 1; SET a 1", "-CLUSTERDOWN Another shard; +OK");
+    fs::write(&map, fs::read_to_string(&map).unwrap() + "\n").unwrap();
+    wait_for(&whole, "SET b 1", "+OK");
+
+    rival.restart();
+    wait_for(&whole, "GET b", "-CLUSTERDOWN Another shard");
+    wire.exchange("SHARD RETIRE 7; GET b; SHARD REPLACE 7", "+OK; -CLUSTERDOWN; +OK");
     wire.exchange("GET b; GET a", &format!("-MOVED 3300 {first}; -CLUSTERDOWN"));
     assert!(ask(&whole, "INFO cluster").contains("shard_state:replaced shard_split:0000000000000007"));
     let _second = start_shard("second", &map, &second, &[]);

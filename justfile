@@ -12,7 +12,7 @@ test:
 
 # Run the whole second tier. It needs root, and installs the programs that the tests use.
 test-all:
-    .ci/run tests libraries
+    .ci/run tests libraries checkers
 
 # Run the demo: load, kill -9, restart, check.
 demo:

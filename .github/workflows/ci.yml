@@ -1,5 +1,5 @@
-# Runs each stage of .ci/run as a job, on every change. The release stage runs daily, and so does the check of
-# advisories, because they appear without any change here.
+# Runs each stage of .ci/run as a job, on every change. The checkers and release stages run daily, and so does the
+# check of advisories, because they appear without any change here.
 name: CI
 
 on:
@@ -24,7 +24,8 @@ jobs:
       fail-fast: false
       matrix:
         stage: >-
-          ${{ fromJSON(github.event_name == 'schedule' && '["release"]' || '["quick", "tests", "libraries", "lint"]') }}
+          ${{ fromJSON(github.event_name == 'schedule' && '["checkers", "release"]'
+          || '["quick", "tests", "libraries", "lint"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:

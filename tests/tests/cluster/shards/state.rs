@@ -268,8 +268,8 @@ fn restored_part_is_a_cluster_with_its_share_of_the_state() {
 
     let addresses = cluster.addresses();
     let members = format!("--cluster {},4={}", addresses.members(4, false), addresses.peer(4));
-    let stranger = site.spawn("4", &format!("--replica 4 {members} --shard high --shard-map @parts"));
-    stranger.wait_for_log("is in the shard with slots 0-8191, and this one is in the shard with slots 8192-16383");
+    let other_shard = site.spawn("4", &format!("--replica 4 {members} --shard high --shard-map @parts"));
+    other_shard.wait_for_log("is in the shard with slots 0-8191, and this one is in the shard with slots 8192-16383");
     let reply = cluster.wire(3).say(&format!("REPLICA ADD 4 {}", addresses.peer(4)));
     assert!(reply.contains("was not added") && reply.contains("it is in the shard with slots 8192-16383"), "{reply}");
     cluster.finish();

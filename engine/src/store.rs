@@ -143,7 +143,7 @@ impl Store {
     }
 
     /// Checks that the state may be shown to a client. [`Store::execute`], [`Store::read_local`] and drafts do so
-    /// themselves. Whoever answers a data request from [`Store::read`], a count or a pinned cut must call this.
+    /// themselves. Code that answers a data request from [`Store::read`], a count or a pinned cut must call this.
     ///
     /// # Errors
     /// [`CommandError::Inactive`] unless the cluster is active.

@@ -174,7 +174,7 @@ enum Outcome {
 }
 
 /// Supervises until the damaged replica serves everything again. Returns `false` if it keeps exiting.
-fn comes_back(cluster: &mut Cluster, supervisor: &mut Supervisor, damaged: usize, progress: &Progress) -> bool {
+fn becomes_ready(cluster: &mut Cluster, supervisor: &mut Supervisor, damaged: usize, progress: &Progress) -> bool {
     let before = REPLICAS.map(|replica| progress.of(replica));
     supervisor.try_until(cluster, "the damaged replica to serve", |cluster| {
         REPLICAS.into_iter().all(|replica| progress.of(replica) >= before[replica - 1] + WRITES_PER_STEP)
@@ -212,13 +212,13 @@ fn run(case: Case, seed: u64) -> Outcome {
             }
             case.damage(&data, &mut random);
             if case.moment == Moment::Serving {
-                if !comes_back(&mut cluster, &mut supervisor, damaged, progress) {
+                if !becomes_ready(&mut cluster, &mut supervisor, damaged, progress) {
                     return false;
                 }
                 cluster.server_mut(damaged).kill9_if_alive();
             }
             progress.wait_for(&others(damaged), WRITES_PER_STEP);
-            comes_back(&mut cluster, &mut supervisor, damaged, progress)
+            becomes_ready(&mut cluster, &mut supervisor, damaged, progress)
         });
         if !is_back {
             assert!(matches!(case.kind, Kind::Catalog | Kind::Format), "the replica keeps exiting");

@@ -1,5 +1,6 @@
 //! Running Skink as a service: environment variables, JSON logs, systemd, and the files in `shell/packaging/`.
 
+mod dashboard;
 mod environment;
 mod files;
 mod logs;

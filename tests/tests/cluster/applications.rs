@@ -10,7 +10,7 @@ mod frameworks;
 mod job_queues;
 mod program;
 mod sentinel_options;
-mod writer;
+pub mod writer;
 
 use crate::SMALL;
 use serde_json::{Value, json};

@@ -1,5 +1,7 @@
 //! Runs the deployment files in `shell/packaging`, with their addresses and paths mapped to this machine.
 
+mod containers;
+mod engine;
 mod kubernetes;
 
 use redis::{Commands, Connection, RedisResult};

@@ -10,20 +10,20 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 /// Runs `ip`.
-fn ip(line: &str) -> Result<(), String> {
+pub fn ip(line: &str) -> Result<(), String> {
     let output = Command::new("ip").args(line.split(' ')).output().map_err(|error| format!("ip: {error}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(format!("ip {line}: {}", said.trim())) }
 }
 
 /// One namespace per replica, and namespace 0 with a bridge between them. They are deleted on drop.
-struct Namespaces {
+pub struct Namespaces {
     name: String,
 }
 
 impl Namespaces {
     /// Creates the namespaces for `test`. Panics if the machine forbids that.
-    fn of_test(test: &str) -> Namespaces {
+    pub fn of_test(test: &str) -> Namespaces {
         Namespaces::new(test).expect("cannot create network namespaces")
     }
 
@@ -47,7 +47,8 @@ impl Namespaces {
         Ok(made)
     }
 
-    fn of(&self, replica: usize) -> String {
+    /// Returns the name of a namespace.
+    pub fn of(&self, replica: usize) -> String {
         format!("{}-{replica}", self.name)
     }
 
@@ -57,7 +58,7 @@ impl Namespaces {
     }
 
     /// Returns a command prefix that runs a program in a replica's namespace.
-    fn command(&self, replica: usize) -> Command {
+    pub fn command(&self, replica: usize) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.of(replica)]).stdin(Stdio::null());
         command

@@ -203,8 +203,8 @@ fn previous_release_continues_the_history_after_early_checkpoints() {
 fn previous_release_accepts_the_shipped_configurations() {
     let _watchdog = watchdog("previous_release_accepts_the_shipped_configurations");
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shell/packaging");
-    let [settings, unit, image] = ["skink.toml", "skink.service", "Containerfile"]
-        .map(|name| std::fs::read_to_string(folder.join(name)).unwrap());
+    let [settings, unit] =
+        ["skink.toml", "skink.service"].map(|name| std::fs::read_to_string(folder.join(name)).unwrap());
     // Include the settings that are commented out.
     let lines = settings.lines().map(|line| line.trim_start_matches("# "));
     let settings: Vec<&str> = lines.filter(|line| line.starts_with('[') || line.contains(" = ")).collect();
@@ -212,12 +212,9 @@ fn previous_release_accepts_the_shipped_configurations() {
     std::fs::write(&file, settings.join("\n")).unwrap();
     let unit = unit.replace("/etc/skink/skink.toml", file.path().to_str().unwrap());
     let of_unit = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/skink ")).unwrap();
-    let of_image = image.lines().find_map(|line| line.strip_prefix("CMD ")).unwrap();
-    for arguments in [Vec::from_iter(of_unit.split(' ')), serde_json::from_str(of_image).unwrap()] {
-        // This flag is rejected only after the others and the file have been accepted.
-        let ended = run_release(Previous, arguments.iter().chain(&["--recovery-rate-mb", "1"]));
-        assert!(ended.text.contains("--recovery-rate-mb 1 is too low"), "{arguments:?}: {}", ended.text);
-    }
+    // This flag is rejected only after the others and the file have been accepted.
+    let ended = run_release(Previous, of_unit.split(' ').chain(["--recovery-rate-mb", "1"]));
+    assert!(ended.text.contains("--recovery-rate-mb 1 is too low"), "{}", ended.text);
 }
 
 #[test]

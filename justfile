@@ -51,15 +51,16 @@ bench NAME *ARGUMENTS:
 deny:
     cargo deny check licenses bans sources
 
-# Build the Debian package in target/debian. Requires cargo-deb and dpkg-dev.
-deb:
-    SKINK_BUILD_COMMIT=$(git describe --always --dirty || echo unknown) cargo build --profile dist
-    shell/packaging/build-deb target/dist/skink target/debian
+# Build the archive, the Debian package and their checksums in target/artifacts. Requires cargo-deb and dpkg-dev.
+release:
+    SKINK_BUILD_COMMIT=$(git describe --always --dirty || echo unknown) cargo build --locked --profile dist
+    rm -rf target/artifacts
+    shell/packaging/build-release target/dist/skink target/artifacts
 
 # Run what CI runs, or only some of its stages: quick, tests, libraries, lint.
 ci *STAGES:
     .ci/run {{STAGES}}
 
-# Run the checks that only a release needs: the benchmarks' smoke test and the Debian package, with the `dist` binary.
+# Run the checks that only a release needs: the workflows, the benchmarks, the archive and the Debian package.
 release-check:
     .ci/run release

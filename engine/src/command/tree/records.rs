@@ -46,6 +46,12 @@ impl TreeId {
         TreeId(id)
     }
 
+    /// Returns the revision that created the tree.
+    pub(crate) fn revision(self) -> Revision {
+        let [revision @ .., _, _, _, _] = self.0;
+        Revision::from_raw(u64::from_be_bytes(revision))
+    }
+
     /// Returns the key of the anchor.
     pub fn anchor(&self) -> Key<'_> {
         Key::new(Space::ANCHORS, &self.0)

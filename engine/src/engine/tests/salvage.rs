@@ -7,7 +7,7 @@ use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry};
 use crate::command::{
     Action, Apply, Command, Context, DatabaseCommand, DeliveryCommand, Guard, Head, KeyspaceCommand, ListCommand, Put,
-    PutMode, Stored, StringCommand, evaluate,
+    PutMode, Stored, StringCommand, Transaction, evaluate,
 };
 use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, Stage};
@@ -519,6 +519,32 @@ fn large_call_on_a_lost_collection_leaves_no_broken_one() {
         let salvaged = source.salvage(&steps[..count], &Records::new());
         assert!(salvaged.records.is_empty() && salvaged.with(verdict) == ["list"], "{:?}", salvaged.report);
     }
+}
+
+/// Only the intact state gives `lost` a tree, so the later trees of the transaction get other ids in the salvage. The
+/// records of the large call then lead to the nodes of `two`.
+#[test]
+fn tree_that_may_have_another_id_is_doubtful() {
+    let mut source = Source::new(1);
+    source.run(set("lost", vec![b'v'; 100]));
+    let mut truth = MapState::from(source.checkpoint());
+    let value = source.find("vvvv");
+    source.damage(0, |bytes| bytes[value] ^= 1);
+    let commands = vec![push("before", 30), append("lost"), push("one", 30), push("two", 30), set("plain", "")];
+    let transaction = source.step(Transaction {
+        preconditions: Vec::new(),
+        commands,
+        all_or_nothing: false,
+        guard: None,
+        drafted: None,
+    });
+    truth.execute(&transaction.command, transaction.context);
+    let rename =
+        source.step(KeyspaceCommand::Rename { source: "one".into(), destination: "new".into(), replace: true });
+    let steps = [transaction, as_large_call(&truth, rename.clone())];
+    assert_eq!(source.salvage(&steps[..1], truth.entries()).with("doubtful"), ["lost", "one", "two"]);
+    truth.execute(&rename.command, rename.context);
+    source.salvage(&steps, truth.entries());
 }
 
 #[test]

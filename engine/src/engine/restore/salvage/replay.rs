@@ -10,8 +10,11 @@
 //! | Deleting the first keys of a range | If its database has an uncertain key, all of it is doubtful. |
 //! | Any other write | If it can read an uncertain key, all keys that it can write are doubtful. |
 //!
-//! The commands of a transaction count one by one, unless an uncertain key can decide whether it commits. The rules
-//! assume that no command exceeded a limit on work or size only because of data that is now lost.
+//! The commands of a transaction count one by one, unless an uncertain key can decide whether it commits. Its new
+//! trees are numbered in order, so those that follow a doubtful write may have other ids than in the intact state. Later
+//! large calls name records by these ids, so the keys of such trees are doubtful too.
+//!
+//! The rules assume that no command exceeded a limit on work or size only because of data that is now lost.
 
 use super::ledger::Ledger;
 use super::structure;
@@ -19,9 +22,10 @@ use crate::command::{
     Access, Action, Apply, Command, Context, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush, Footprint, Head,
     KeyspaceCommand, MAX_KEY_LEN, MAX_RANGE_LIMIT, PutMode, Reply, StringCommand,
 };
-use crate::engine::{Engine, Interrupt};
+use crate::engine::{Engine, Interrupt, Store};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space};
+use crate::position::Revision;
 use crate::segment::Verdict;
 use std::collections::BTreeSet;
 
@@ -81,9 +85,7 @@ pub(super) fn execute(
                 || can_fail && command.parts().iter().any(|part| !is_overwrite(part) && step.reads_uncertain(part));
             match &reply {
                 _ if is_in_doubt => command.parts().iter().try_for_each(|part| step.doubt_writes(part)),
-                Reply::Transaction(replies) => {
-                    command.parts().iter().zip(replies).try_for_each(|(part, reply)| step.follow(part, reply))
-                }
+                Reply::Transaction(replies) => step.follow_parts(store, command.parts(), replies, context.revision),
                 _ => Ok(()),
             }
         }
@@ -138,6 +140,31 @@ impl<'c> Step<'_, 'c> {
             is_uncertain |= !(is_take && key.space == Space::DELIVERIES) && self.is_uncertain(key);
         });
         is_uncertain || footprint == Footprint::Everything && self.ledger.doubts_some_of(part.database)
+    }
+
+    /// Follows the parts of a transaction at `revision`.
+    fn follow_parts(
+        &mut self,
+        store: &Store,
+        parts: &'c [Command],
+        replies: &[Reply],
+        revision: Revision,
+    ) -> Result<(), Fault> {
+        let mut are_ids_certain = true;
+        for (part, reply) in parts.iter().zip(replies) {
+            are_ids_certain &= part.is_read_only() || is_overwrite(part) || !self.reads_uncertain(part);
+            self.follow(part, reply)?;
+            if are_ids_certain {
+                continue;
+            }
+            for key in keys_of(part, Access::Write) {
+                let tree = store.read(key, 0, |stored| Head::of(stored?)?.tree)?;
+                if tree.is_some_and(|tree| tree.revision() == revision) {
+                    self.doubt(key)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Follows a command other than a transaction.

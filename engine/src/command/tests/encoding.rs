@@ -236,13 +236,14 @@ fn golden_path(version: ClusterVersion) -> PathBuf {
 #[test]
 fn commands_of_released_versions_are_exactly_those_of_their_releases() {
     let parse = |line: &str| line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
-    let version = ClusterVersion::V7;
-    let golden = fs::read_to_string(golden_path(version)).unwrap();
-    let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
-    for command in samples() {
-        assert_eq!(version.allow(command.since()).is_ok(), released.contains(&encode(&command)), "{command:?}");
+    for version in [ClusterVersion::V7, ClusterVersion::V8] {
+        let golden = fs::read_to_string(golden_path(version)).unwrap();
+        let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
+        for command in samples() {
+            assert_eq!(version.allow(command.since()).is_ok(), released.contains(&encode(&command)), "{command:?}");
+        }
+        assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
     }
-    assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
     let older = samples().iter().filter(|command| command.since() == Since::Always).count();
     assert_eq!(older, 158, "the marks of released payloads are frozen");
 }

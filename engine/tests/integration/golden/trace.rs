@@ -5,12 +5,12 @@ mod recording;
 
 use execution::{Execution, History};
 use skink_engine::command::family::database::MAX_EXAMINED_KEYS;
-use skink_engine::command::{ClusterVersion, Command, MAX_DRAFT_MEMORY, MAX_EFFECTS};
+use skink_engine::command::{ClusterVersion, Command, MAX_DRAFT_MEMORY, MAX_EFFECTS, max_entry_len, max_member_len};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
 
-/// All keyspace events of version 7.
+/// All keyspace events of versions 7 and 8.
 const EVENTS: &str = "copy_to del expire expired move_from move_to new persist rename_from rename_to \
     append incrby incrbyfloat pfadd set setbit setrange hdel hincrby hincrbyfloat hset \
     linsert lpop lpush lrem lset ltrim rpop rpush sortstore sadd sdiffstore sinterstore spop srem sunionstore \
@@ -24,6 +24,15 @@ fn version_7_reproduces_its_trace() {
     assert_eq!(replay(ClusterVersion::V7), EVENTS.split(' ').map(String::from).collect());
     // Reaching these limits takes too long.
     assert_eq!([MAX_EFFECTS, MAX_EXAMINED_KEYS, MAX_DRAFT_MEMORY], [1 << 20, 1 << 20, 512 << 20]);
+}
+
+#[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
+fn version_8_reproduces_its_trace() {
+    assert_eq!(replay(ClusterVersion::V8), EVENTS.split(' ').map(String::from).collect());
+    // The trace has a lower value limit.
+    assert_eq!([16, 24, 128].map(|mb| max_member_len(mb << 20) >> 20), [16, 16, 32]);
+    assert_eq!([16, 24, 128].map(|mb| max_entry_len(mb << 20) >> 20), [32, 32, 128]);
 }
 
 /// Returns the samples of the encoding test, which has one for every variant of a version's commands.

@@ -1,6 +1,7 @@
 //! Chooses the commands of a new golden trace. A trace stores its commands, so changes here affect no existing one.
 
 mod version_7;
+mod version_8;
 
 use super::execution::{Execution, History, MAX_VALUE_LEN, Step};
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use skink_engine::command::family::stream::{
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
     Action, ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand,
-    HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEYS_PER_COMMAND, MAX_V7_KEY_LEN, Order, Pattern,
+    HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern,
     Precondition, Put, PutMode, Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand,
     Transaction,
 };
@@ -39,6 +40,7 @@ const TYPES: [(ValueType, char); 5] = [
 ];
 /// The time in most stream ids that the strategies use.
 const STREAM_MS: u64 = 10 * START_MS;
+const KEY: Bytes = Bytes::from_static(b"key");
 
 /// Executes commands with this engine, and returns them with their results.
 pub fn record(version: ClusterVersion) -> Vec<History> {
@@ -86,6 +88,13 @@ pub fn record(version: ClusterVersion) -> Vec<History> {
     add("raised limits", high, &version_7::raised_limits);
     add("rows", high, &version_7::rows);
     add("ends and sizes", high, &version_7::ends_and_sizes);
+    add("chunked strings", high, &version_8::chunked_strings);
+    add("commands on chunked strings", low, &version_8::commands_on_chunked_strings);
+    add("long elements", high, &version_8::long_elements);
+    add("long keys", high, &version_8::long_keys);
+    add("portions", high, &version_8::portions);
+    add("polls", high, &version_8::polls);
+    add("splits", high, &version_8::splits);
     histories
 }
 
@@ -118,6 +127,18 @@ impl Recorder<'_> {
         }
     }
 
+    /// Returns the guard that the next step passes.
+    fn guard(&self) -> Guard {
+        let context = self.execution.context;
+        Guard { revision: context.revision, now_ms: context.now_ms + self.elapsed_ms }
+    }
+
+    /// Replaces `KEY` by a collection of these elements.
+    fn refill(&mut self, value_type: ValueType, elements: impl IntoIterator<Item = Bytes>) {
+        self.run(delete(&KEY));
+        self.run(insert(value_type, &KEY, elements.into_iter()));
+    }
+
     fn set_notifications(&mut self, flags: &str) {
         self.run(Action::SetNotifications(flags.parse().unwrap()));
     }
@@ -133,6 +154,10 @@ impl Recorder<'_> {
 
 fn transaction(commands: Vec<Command>) -> Transaction {
     Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }
+}
+
+fn long(len: usize) -> Bytes {
+    vec![b'x'; len].into()
 }
 
 fn delete(key: &Bytes) -> Command {
@@ -316,7 +341,7 @@ fn changes(value_type: ValueType, key: &Bytes, numbers: std::ops::Range<u64>, le
     }
 }
 
-/// Takes the heads from trees in every way, and reaps their nodes with commands that come early, in order and twice.
+/// Takes the heads from trees in every way, and reaps their nodes.
 fn orphans(recorder: &mut Recorder<'_>) {
     recorder.elapsed_ms = 1_700_000_000_000;
     let (key, other) = (Bytes::from("key"), Space::database(1).unwrap());
@@ -339,13 +364,18 @@ fn orphans(recorder: &mut Recorder<'_>) {
             recorder.run(insert(value_type, &"expired".into(), (300..301).map(member)));
         }
         recorder.run(DatabaseCommand::DeleteRange(RangeQuery::new(Range::all(), 10)));
-        let mut cursor = OrphanCursor::default();
-        while recorder.execution.engine.store().orphan_count() > 0 {
-            let parts =
-                [20, 50].map(|limit| recorder.execution.engine.maintenance().find_orphans(&mut cursor, limit).unwrap());
-            for command in [1, 0, 1, 0].into_iter().flat_map(|index| parts[index].clone()) {
-                recorder.run(command);
-            }
+        reap_orphans(recorder);
+    }
+}
+
+/// Reaps with commands that come early, in order and twice.
+fn reap_orphans(recorder: &mut Recorder<'_>) {
+    let mut cursor = OrphanCursor::default();
+    while recorder.execution.engine.store().orphan_count() > 0 {
+        let parts =
+            [20, 50].map(|limit| recorder.execution.engine.maintenance().find_orphans(&mut cursor, limit).unwrap());
+        for command in [1, 0, 1, 0].into_iter().flat_map(|index| parts[index].clone()) {
+            recorder.run(command);
         }
     }
 }
@@ -389,7 +419,7 @@ fn transactions(recorder: &mut Recorder<'_>) {
 }
 
 fn limits(recorder: &mut Recorder<'_>) {
-    let (key, long) = (Bytes::from("key"), |len: usize| Bytes::from(vec![b'x'; len]));
+    let key = KEY;
     for (value_type, _) in TYPES {
         // Find the longest element that the type accepts, without recording the attempts.
         let add = |len: usize| insert(value_type, &key, [long(len)].into_iter()).parts()[0].clone();
@@ -403,9 +433,9 @@ fn limits(recorder: &mut Recorder<'_>) {
     let on_set = |operation| SetCommand::One { key: "set".into(), operation };
     let write_at = |offset: usize| StringCommand::WritePart { key: key.clone(), offset: offset as u64, bytes: long(1) };
     for excess in [0, 1] {
-        let pattern = Some(Pattern::Glob(long(MAX_V7_KEY_LEN + excess)));
+        let pattern = Some(Pattern::Glob(long(4096 + excess)));
         for command in [
-            delete(&long(MAX_V7_KEY_LEN + excess)),
+            Command::from(Put::new(PutMode::Upsert, long(MAX_KEY_LEN + excess), "")),
             KeyspaceCommand::Exists { keys: vec![key.clone(); MAX_KEYS_PER_COMMAND + excess] }.into(),
             write_at(MAX_VALUE_LEN - 1 + excess).into(),
             StringCommand::ReadMany { keys: vec![key.clone(); 64 + excess] }.into(),
@@ -420,8 +450,8 @@ fn limits(recorder: &mut Recorder<'_>) {
     recorder.exceed(Limit::Work, after_write(draw(1 << 22).into()));
     let keys = [key.clone(), key.clone()];
     recorder.exceed(Limit::Work, StringCommand::Subsequence { keys, output: SubsequenceOutput::Length });
-    assert!(!recorder.run(transaction(vec![write_at(0).into(); 256])).is_failure());
-    recorder.exceed(Limit::WrittenBytes, transaction(vec![write_at(1).into(); 257]));
+    assert!(!recorder.run(transaction(vec![copy(&key, "copy"); 256])).is_failure());
+    recorder.exceed(Limit::WrittenBytes, transaction(vec![copy(&key, "copy"); 257]));
     // One page of a range read cannot hold these values.
     recorder.run(transaction((0..33).map(|number| copy(&key, member(number))).collect()));
     let all = RangeQuery::new(Range::all(), u32::MAX);

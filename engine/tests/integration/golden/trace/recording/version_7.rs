@@ -1,6 +1,6 @@
 //! The histories for what came with cluster version 7.
 
-use super::{MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert, member, transaction};
+use super::{KEY, MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert, long, member, transaction};
 use bytes::Bytes;
 use proptest::strategy::Strategy;
 use skink_engine::command::family::collection::{Indexes, MemberScan};
@@ -15,36 +15,18 @@ use skink_engine::command::family::stream::{
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
-    Action, Apply, ClusterVersion, Command, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, Guard,
-    HashCommand, KeyspaceCommand, ListCommand, MAX_V7_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply,
-    RowCommand, RowOperation, SetCommand, Since, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
+    Action, Apply, ClusterVersion, Command, DatabaseCommand, DeliveryCommand, Double, Effect, Expiry, HashCommand,
+    KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply, RowCommand,
+    RowOperation, SetCommand, Since, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
 };
 use skink_engine::engine::Draft;
 use skink_engine::key::{Space, ValueType};
 use skink_engine::testing::strategies;
 
-const KEY: Bytes = Bytes::from_static(b"key");
-
 impl Recorder<'_> {
-    /// Returns the guard that the next step passes.
-    fn guard(&self) -> Guard {
-        let context = self.execution.context;
-        Guard { revision: context.revision, now_ms: context.now_ms + self.elapsed_ms }
-    }
-
     fn apply(&mut self, effects: Vec<Effect>) -> Reply {
         self.run(Apply { guard: self.guard(), effects, messages: Vec::new(), flush: None })
     }
-
-    /// Replaces `KEY` by a collection of these elements.
-    fn refill(&mut self, value_type: ValueType, elements: impl IntoIterator<Item = Bytes>) {
-        self.run(delete(&KEY));
-        self.run(insert(value_type, &KEY, elements.into_iter()));
-    }
-}
-
-fn long(len: usize) -> Bytes {
-    vec![b'x'; len].into()
 }
 
 fn short_members(count: u64) -> impl Iterator<Item = Bytes> {
@@ -60,7 +42,7 @@ pub(super) fn new_commands(recorder: &mut Recorder<'_>) {
     recorder.set_notifications("AnKE");
     for step in steps.into_iter().skip(1) {
         recorder.elapsed_ms = step.context.now_ms - recorder.execution.context.now_ms;
-        let is_valid = step.command.is_flat() && step.command.since() <= Since::V7;
+        let is_valid = step.command.is_flat();
         recorder.run(if is_valid { step.command } else { DatabaseCommand::Count.into() });
     }
 }
@@ -147,9 +129,9 @@ pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
     recorder.run(transaction(vec![Apply { guard: recorder.guard(), ..late }.into()]));
     for excess in [0, 1] {
         for effect in [
-            put(MAX_V7_KEY_LEN + excess, 1),
-            Effect::Delete { key: long(MAX_V7_KEY_LEN + excess).into() },
-            put(1, max_record_value_len(MAX_VALUE_LEN, ClusterVersion::V7) + excess),
+            put(MAX_KEY_LEN + excess, 1),
+            Effect::Delete { key: long(MAX_KEY_LEN + excess).into() },
+            put(1, max_record_value_len(MAX_VALUE_LEN, ClusterVersion::NEWEST) + excess),
         ] {
             assert_eq!(recorder.apply(vec![effect]).is_failure(), excess == 1);
         }

@@ -105,7 +105,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A script on {{ $labels.instance }} cannot be interrupted. With two, all scripts are refused."
-          description: See "Limits" in scripts.md.
+          description: See "Stuck scripts" in scripts.md.
       - alert: SkinkDiskFull
         expr: skink_alarm{name="disk_full"} == 1
         labels: {severity: critical}

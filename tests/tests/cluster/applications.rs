@@ -170,14 +170,14 @@ fn guide_shows_the_examples_that_run() {
     let blocks = guide.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     let mut shown: Vec<&str> = blocks.filter(|(language, _)| *language != "sh").map(|(_, code)| code).collect();
     let files = fs::read_dir(EXAMPLES).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
-    // The README shows this one.
+    // "Getting started" shows this one.
     let files = files.filter(|path| !path.ends_with("job-queue.js"));
     let mut examples: Vec<String> = files.map(|path| fs::read_to_string(path).unwrap()).collect();
     shown.sort_unstable();
     examples.sort_unstable();
     assert_eq!(shown, examples, "the guide's code blocks are the files in docs/examples");
     let read = |path| fs::read_to_string(format!("{EXAMPLES}/{path}")).unwrap();
-    assert!(read("../../README.md").contains(&read("job-queue.js")));
+    assert!(read("../guide/getting-started.md").contains(&read("job-queue.js")));
     for entry in fs::read_dir(format!("{EXAMPLES}/failover")).unwrap() {
         let settings = fs::read_to_string(entry.unwrap().path()).unwrap();
         assert!(read("../guide/job-queues.md").contains(&settings), "{settings}");

@@ -14,6 +14,10 @@ test:
 test-all:
     .ci/run tests libraries checkers
 
+# Build the documentation as a book in target/book/html, and check its links. Requires mdBook 0.5 and lychee.
+book:
+    docs/book/build
+
 # Run the demo: load, kill -9, restart, check.
 demo:
     cargo run --release -- demo

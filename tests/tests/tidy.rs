@@ -340,6 +340,30 @@ fn markdown_links_resolve() {
 }
 
 #[test]
+fn readme_is_short() {
+    let readme = fs::read_to_string(root().join("README.md")).expect("there is a README");
+    let lines = readme.lines().count();
+    assert!(lines <= 150, "README.md has {lines} lines; move details to a guide");
+    let wide = readme.lines().filter(|line| line.chars().count() > 120);
+    expect_none("README.md has at most 120 columns, also where it is generated", wide.map(str::to_string).collect());
+}
+
+/// The book has only the pages that these two lists name.
+#[test]
+fn contents_list_every_page() {
+    let mut listed = BTreeSet::from([PathBuf::from("docs/README.md")]);
+    for list in ["docs/README.md", "docs/decisions/README.md"] {
+        let text = fs::read_to_string(root().join(list)).expect("the file is there");
+        let items = text.lines().filter(|line| line.starts_with("- [") || line.starts_with(char::is_numeric));
+        let links = items.filter_map(|item| item.split_once("](")?.1.split_once(')'));
+        listed.extend(links.map(|(link, _)| resolved(list, link)));
+    }
+    let pages = files("md").into_iter().map(|(path, _)| path).filter(|path| path.starts_with("docs/"));
+    let wrong = pages.filter(|path| !listed.contains(Path::new(path)));
+    expect_none("each page is listed in docs/README.md or docs/decisions/README.md", wrong.collect());
+}
+
+#[test]
 fn named_files_exist() {
     let mut wrong = Vec::new();
     let mut check = |path: &str, name: &str| {

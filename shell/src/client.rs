@@ -191,6 +191,26 @@ impl Client {
         if self.stream.buffer().is_empty() { Ok(None) } else { self.exchange(&mut Budget::default()).map(Some) }
     }
 
+    /// Sends a request whose reply the caller gets from [`Client::receive`].
+    ///
+    /// # Errors
+    /// Fails if the connection does. The client must then be dropped.
+    pub fn send(&mut self, arguments: &[&[u8]]) -> Result<(), ClientError> {
+        let stream = self.stream.get_mut();
+        stream.write_all(&encode(arguments)).and_then(|()| stream.flush()).map_err(|source| self.lost(source))
+    }
+
+    /// Waits for the next reply or push message, and keeps as much of it as `budget` allows.
+    ///
+    /// # Errors
+    /// Fails if the connection does. The client must then be dropped.
+    pub fn receive(&mut self, budget: &mut Budget) -> Result<Reply, ClientError> {
+        Decoder::new(&mut self.stream, ReplyLimits::default()).reply_within(budget).map_err(|error| match error {
+            DecodeError::Io(source) => self.lost(source),
+            source => ClientError::Garbled { address: self.address.clone(), source },
+        })
+    }
+
     /// Returns the server's `HOST:PORT`.
     pub fn address(&self) -> &str {
         &self.address
@@ -239,11 +259,9 @@ impl Client {
 
     fn exchange(&mut self, budget: &mut Budget) -> Result<Reply, ClientError> {
         for _ in 0..MAX_PUSHES {
-            match Decoder::new(&mut self.stream, ReplyLimits::default()).reply_within(budget) {
-                Ok(Reply::Push(_)) => {}
-                Ok(reply) => return Ok(reply),
-                Err(DecodeError::Io(source)) => return Err(self.lost(source)),
-                Err(source) => return Err(ClientError::Garbled { address: self.address.clone(), source }),
+            match self.receive(budget)? {
+                Reply::Push(_) => {}
+                reply => return Ok(reply),
             }
         }
         let source = DecodeError::Malformed("only push messages");

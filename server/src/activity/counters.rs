@@ -45,6 +45,8 @@ pub(crate) struct ThreadCounters {
     pub(crate) logged: Histogram,
     /// Commands that the replica answered with an error. Some of them may still execute.
     pub(crate) refused: Counter,
+    /// `STATEMENT` requests that may change keys.
+    pub(crate) write_statements: Counter,
     /// By [`CommandSpec::index`](crate::redis::CommandSpec::index).
     pub(crate) commands: Box<[CommandCounters]>,
     /// Error replies by code.

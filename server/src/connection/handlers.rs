@@ -323,6 +323,8 @@ impl Connection {
         if reply == StatementReply::Cursor {
             return self.open_cursor(&statements);
         }
+        let writes = |it: &Statement| matches!(it, Statement::Command { command, .. } if !command.is_read_only());
+        self.context.counters.write_statements.add(statements.iter().any(writes).into());
         let rows = reply == StatementReply::Rows;
         let address = self.socket.client;
         match <[Statement; 1]>::try_from(statements) {

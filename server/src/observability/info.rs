@@ -169,6 +169,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("pubsub_channels", server.broker.name_count(SubscriptionKind::Channel).to_string()),
                 ("pubsub_patterns", server.broker.name_count(SubscriptionKind::Pattern).to_string()),
                 ("pubsubshard_channels", server.broker.name_count(SubscriptionKind::Shard).to_string()),
+                ("write_statements", server.counters.sum(|it| &it.write_statements).to_string()),
                 ("aborted_calls", count(&server.aborted_calls)),
                 ("deliveries_open", store.key_count_in(Space::DELIVERIES).to_string()),
                 ("deliveries_returned", count(&server.redelivery.returned)),

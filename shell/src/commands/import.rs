@@ -1,8 +1,10 @@
-//! `skink import`: loads keys from JSON lines or CSV. With `--from`, [`migration`] copies them from Redis instead.
+//! `skink import`: loads keys from JSON lines or CSV. With `--from`, [`migration`] copies them from Redis instead,
+//! or [`follow`] does while Redis is in use.
 //!
 //! The input is read twice, one batch at a time. The first pass checks everything and writes nothing, so that bad input
 //! leaves the database unchanged. The second pass writes.
 
+mod follow;
 mod input;
 mod keyspace;
 mod migration;
@@ -44,6 +46,9 @@ pub enum ImportError {
     /// The copy from Redis failed.
     #[error(transparent)]
     Migration(#[from] migration::MigrationError),
+    /// The copy from a Redis that is in use failed.
+    #[error(transparent)]
+    Follow(#[from] follow::FollowError),
     /// Neither a file nor a pipe was given.
     #[error("no input: name a file, pipe one into skink import, or pass --from redis://HOST:PORT")]
     NoInput,
@@ -107,7 +112,11 @@ pub enum Cause {
 /// Fails if the input is invalid or the server fails. The error says whether anything was written.
 pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     if let Some(url) = &arguments.migration.from {
-        migration::run(url, &arguments.migration, &arguments.connection)?;
+        if arguments.migration.follow {
+            follow::run(url, &arguments.migration, &arguments.connection)?;
+        } else {
+            migration::run(url, &arguments.migration, &arguments.connection)?;
+        }
         return Ok(ExitCode::SUCCESS);
     }
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));

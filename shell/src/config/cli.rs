@@ -309,10 +309,14 @@ pub struct ImportArguments {
 #[group(conflicts_with_all = ["file", "format", "key_column", "value_column", "existing", "ignore_checksums"])]
 pub struct MigrationArguments {
     /// Copy all keys from this Redis or Valkey server, or from the Redis Cluster of this node, then compare both sides.
-    /// Stop its writers first. The URL is `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end with a database
-    /// number, such as /3
+    /// Stop its writers first, or pass --follow. The URL is `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end
+    /// with a database number, such as /3
     #[arg(long, value_name = "URL")]
     pub from: Option<RedisUrl>,
+    /// Copy while the source is in use, and keep copying the keys that change. When the import is ready, stop the
+    /// source's writers and press Enter. Needs an empty destination, and a master as the source; neither may be sharded
+    #[arg(long)]
+    pub follow: bool,
     /// Accept a destination that has keys: rebuild those that the source has, and keep the others.
     #[arg(long)]
     pub replace: bool,

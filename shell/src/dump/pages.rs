@@ -76,7 +76,7 @@ pub fn read<E: From<PageError>>(
     let count = (PAGE_WEIGHT / (bytes / size.max(1)).max(1) as usize).clamp(1, FIRST_COUNT);
     match first.filter(|first| first.len() as u64 == size) {
         Some(all) => all.into_iter().try_for_each(sink)?,
-        None if value_type == ValueType::Stream => read_stream(source, key, count, &mut sink)?,
+        None if value_type == ValueType::Stream => read_stream(source, key, Some(count), &mut sink)?,
         None => read_elements(source, key, value_type, size, count, &mut sink)?,
     }
     write(Value::Part(Part { value_type, number, is_last: true, elements }))
@@ -151,19 +151,30 @@ struct Lane {
     count: usize,
 }
 
+/// Passes all elements of a stream to `sink`, except its entries.
+///
+/// # Errors
+/// Fails like [`read`].
+pub fn read_groups(source: &mut Source<'_>, key: &[u8], sink: &mut Sink<'_, PageError>) -> Result<(), PageError> {
+    read_stream(source, key, None, sink)
+}
+
+/// Reads a stream, whose first page has `entry_count` entries. Without that number, it skips the entries.
 fn read_stream<E: From<PageError>>(
     source: &mut Source<'_>,
     key: &[u8],
-    count: usize,
+    entry_count: Option<usize>,
     sink: &mut Sink<'_, E>,
 ) -> Result<(), E> {
     let info = source(&[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"1"])?;
     check_supported(&info)?;
+    let count = entry_count.unwrap_or(FIRST_COUNT);
     let lane = |group, left: &Reply| match left {
         Reply::Integer(left @ 0..) => Ok(Lane { group, left: *left as usize, last_read: (0, 0), count }),
         _ => Err(Unexpected),
     };
-    let mut lanes = vec![lane(None, field(&info, "length")?)?];
+    let entries = lane(None, field(&info, "length")?)?;
+    let mut lanes = Vec::from_iter(entry_count.map(|_| entries));
     for group in field(&info, "groups")?.items().ok_or(Unexpected)? {
         check_supported(group)?;
         let name = text(group, "name")?;

@@ -281,6 +281,15 @@ impl Calls {
     }
 }
 
+impl Drop for Calls {
+    /// Counts the requests whose client has left before their replies, because they may execute nevertheless.
+    fn drop(&mut self) {
+        for spec in self.calls.iter().filter_map(|call| call.captured_len.and(call.spec)) {
+            self.context.counters.commands[spec.index()].calls.add(1);
+        }
+    }
+}
+
 /// Counts the keys that were found and not found.
 #[derive(Default, Clone, Copy)]
 pub(crate) struct Lookups {

@@ -38,11 +38,12 @@ pub struct Shape {
     /// The number of elements, or of bytes in a string.
     pub size: u64,
     /// The estimated size of the whole value.
-    bytes: u64,
+    pub bytes: u64,
 }
 
 impl KeyInfo {
-    fn small(&self) -> Option<&Shape> {
+    /// Returns the shape of a key that is read whole.
+    pub fn small(&self) -> Option<&Shape> {
         self.shape.as_ref().ok().filter(|shape| match shape.value_type {
             ValueType::Stream => false,
             other => shape.bytes <= SMALL_BYTES && (other == ValueType::String || shape.size <= SMALL_LEN),
@@ -65,12 +66,19 @@ pub struct Scan {
     /// `None` at the end.
     cursor: Option<u64>,
     pages_left: u64,
+    /// Longer keys are truncated to this many bytes.
+    key_len: usize,
 }
 
 impl Scan {
     /// Starts the scan of a database with about `size` keys.
     pub fn new(size: u64) -> Scan {
-        Scan { cursor: Some(0), pages_left: size.saturating_add(pages::SPARE_PAGES) }
+        Scan { cursor: Some(0), pages_left: size.saturating_add(pages::SPARE_PAGES), key_len: MAX_KEY_LEN + 1 }
+    }
+
+    /// Starts a scan that does not truncate overlong keys.
+    pub fn of_whole_keys(size: u64) -> Scan {
+        Scan { key_len: usize::MAX, ..Scan::new(size) }
     }
 }
 
@@ -81,6 +89,8 @@ pub struct Keyspace<'a> {
     pub max_value_len: usize,
     /// Whether the server can expire the fields of a hash.
     pub has_field_expiry: bool,
+    /// This is added to the server's time and to its expiry times, to express them by the destination's clock.
+    pub shift_ms: i64,
     /// For the source: its detector of writers, and the number of this database.
     pub detector: Option<(&'a mut WriterDetector, u32)>,
 }
@@ -124,15 +134,20 @@ impl Keyspace<'_> {
 
     fn request_within(&mut self, request: &[&[u8]], mut budget: Budget) -> Result<Reply, PageError> {
         match self.client.pipeline_within([request.to_vec()].into_iter(), &mut budget)?.pop().ok_or(Unexpected)? {
-            // The ACL category `@read` lacks `TIME`, so the local clock stands in.
-            Reply::Error(_) if request == [b"TIME"] => {
-                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-                let parts = [now.as_secs(), now.subsec_micros().into()];
+            reply if request == [b"TIME"] => {
+                // The ACL category `@read` lacks `TIME`, so the local clock stands in.
+                let local_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+                let now_ms = self.shifted(reply.time_ms().unwrap_or_else(local_ms));
+                let parts = [now_ms / 1000, now_ms % 1000 * 1000];
                 Ok(Reply::Array(parts.map(|part| Reply::Bulk(part.to_string().into())).into()))
             }
             Reply::Error(text) => Err(Refused(text)),
             reply => Ok(reply),
         }
+    }
+
+    fn shifted(&self, time_ms: u64) -> u64 {
+        time_ms.saturating_add_signed(self.shift_ms).clamp(1, i64::MAX.unsigned_abs())
     }
 
     /// Returns whether the server knows a command, even if this user may not run it.
@@ -148,10 +163,9 @@ impl Keyspace<'_> {
     }
 
     pub fn info(&mut self) -> Result<Info, PageError> {
-        match self.request(&[b"INFO"]) {
-            Ok(Reply::Verbatim(text) | Reply::Bulk(text)) => Ok(Info::parse(&String::from_utf8_lossy(&text))),
-            Ok(_) | Err(Refused(_)) => Ok(Info::default()),
-            Err(error) => Err(error),
+        match Info::ask(self.client, &[b"INFO"]) {
+            Err(Refused(_) | Unexpected) => Ok(Info::default()),
+            info => info,
         }
     }
 
@@ -170,11 +184,11 @@ impl Keyspace<'_> {
         unsigned(&self.request(&[b"DBSIZE"])?).ok_or(Unexpected)
     }
 
-    /// Returns the next keys, which can repeat earlier ones, or `None` at the end. Overlong keys are truncated.
+    /// Returns the next keys, which can repeat earlier ones, or `None` at the end.
     pub fn scan(&mut self, scan: &mut Scan) -> Result<Option<Vec<Vec<u8>>>, PageError> {
         let Some(cursor) = scan.cursor else { return Ok(None) };
         scan.pages_left = scan.pages_left.checked_sub(1).ok_or(Unexpected)?;
-        let budget = Budget { string: MAX_KEY_LEN + 1, total: REPLY_BYTES + MAX_REPLY_LEN };
+        let budget = Budget { string: scan.key_len, total: REPLY_BYTES + MAX_REPLY_LEN };
         let reply = self.request_within(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", b"1000"], budget)?;
         let Some([next, keys]) = reply.items() else { return Err(Unexpected) };
         let next = next.number().filter(|next| *next == 0 || *next != cursor).ok_or(Unexpected)?;
@@ -219,7 +233,8 @@ impl Keyspace<'_> {
             } else {
                 Err(format!("Skink lacks the type {name}"))
             };
-            infos.push(KeyInfo { key: key.clone(), expires_at_ms: unsigned(expiry), shape });
+            let expires_at_ms = unsigned(expiry).map(|at_ms| self.shifted(at_ms));
+            infos.push(KeyInfo { key: key.clone(), expires_at_ms, shape });
         }
         Ok(infos)
     }

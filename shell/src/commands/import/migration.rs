@@ -17,8 +17,8 @@ use super::target::{self, Batch, Target, TargetError};
 use super::writes::{Writes, is_staging_key};
 use crate::client::{AccessError, ConnectArguments, ErrorCode, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
-use crate::dump::pages::PageError;
-use crate::dump::{Record, Value};
+use crate::dump::pages::{self, PageError};
+use crate::dump::{Part, Record, Value};
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::{report, sanitize::sanitize};
 use indicatif::ProgressBar;
@@ -32,12 +32,12 @@ use std::time::Duration;
 use thiserror::Error;
 
 /// About this many bytes of small keys are read together.
-const GROUP_BYTES: u64 = 4 << 20;
+pub const GROUP_BYTES: u64 = 4 << 20;
 /// This many bytes of a large set or hash are sorted into the order of its tree. Otherwise nearly every element would
 /// rewrite a leaf of its own.
 const SORTED_BYTES: usize = 8 << 20;
 /// A key may expire this much earlier on one side, because clocks differ.
-const CLOCK_TOLERANCE_MS: u64 = 1000;
+pub const CLOCK_TOLERANCE_MS: u64 = 1000;
 /// How often a step is repeated if the destination is unavailable, and the pause before each time.
 const RETRIES: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -105,6 +105,9 @@ pub enum Failure {
     /// Another client has changed a key that this import was building.
     #[error("cannot copy to the destination: TRYAGAIN another client changed a staging key; run one import at a time")]
     Disturbed,
+    /// A replica of the destination is in contact with the others, but not with this import.
+    #[error("cannot reach replica {0} of the destination to check for other writers; name all replicas in --connect")]
+    Unreachable(u32),
     /// The options do not fit the servers.
     #[error("{0}")]
     Usage(String),
@@ -130,10 +133,13 @@ impl From<TargetError> for Failure {
 }
 
 /// How a key differs between the two sides.
-enum Difference {
+#[derive(Debug, Error)]
+pub enum Difference {
     /// The source's key cannot be copied, for this reason.
+    #[error("not copied: {0}")]
     NotCopied(String),
     /// The destination's key is not what the copy left, which a writer may explain.
+    #[error("{0}")]
     Mismatch(String),
 }
 
@@ -144,6 +150,7 @@ pub fn run(
     connection: &ConnectArguments,
 ) -> Result<(), MigrationError> {
     let mut migration = Migration::open(url, arguments, connection).map_err(MigrationError::Rejected)?;
+    migration.prepare(arguments.replace).map_err(MigrationError::Rejected)?;
     let shared = match (migration.run(arguments.replace), check_slots(&mut migration.sources)) {
         // Keys that move look like a writer, or are redirected.
         (_, Err(failure @ Failure::Resharding)) | (Err(failure), _) | (_, Err(failure)) => return Err(failure.into()),
@@ -172,13 +179,15 @@ fn total_sizes(sources: &mut Routed<Source>) -> Result<BTreeMap<u32, u64>, PageE
     Ok(totals)
 }
 
+/// What a scan of the source does with its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pass {
+pub enum Pass {
     Copy,
     Compare,
 }
 
-struct Migration {
+/// Both sides of a copy from Redis.
+pub struct Migration {
     sources: Routed<Source>,
     targets: Routed<Target>,
     /// The destination's database for each of the source's that can be copied.
@@ -191,7 +200,12 @@ struct Migration {
 }
 
 impl Migration {
-    fn open(url: &RedisUrl, arguments: &MigrationArguments, connection: &ConnectArguments) -> Result<Self, Failure> {
+    /// Connects to both sides, and checks that they fit the options.
+    pub fn open(
+        url: &RedisUrl,
+        arguments: &MigrationArguments,
+        connection: &ConnectArguments,
+    ) -> Result<Self, Failure> {
         let connector = connection.connector()?;
         let client = connector.connect(Timeouts::default()).map_err(TargetError::from)?;
         let mut targets = Target::open(connector, client)?;
@@ -223,23 +237,6 @@ impl Migration {
                 )));
             }
         }
-        for target in targets.all().iter_mut().filter(|_| !arguments.replace) {
-            for database in databases.values() {
-                target.select(*database)?;
-                let size = target.keyspace().size().map_err(Failure::Destination)?;
-                if size > 0 {
-                    return Err(Failure::Usage(format!(
-                        "the destination is not empty: database {database} has {}; pass --replace to overwrite the \
-                         keys that the source also has",
-                        progress::keys(size)
-                    )));
-                }
-            }
-        }
-        let skew_ms = sources.current().now_ms()?.abs_diff(targets.current().now_ms());
-        if skew_ms >= CLOCK_TOLERANCE_MS {
-            report::warn(&format!("the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"));
-        }
         Ok(Migration {
             sources,
             targets,
@@ -249,6 +246,53 @@ impl Migration {
             differences: 0,
             uncopied: 0,
         })
+    }
+
+    /// Fails with `advice` if a database to be filled has keys.
+    pub fn check_empty(&mut self, advice: &str) -> Result<(), Failure> {
+        for target in self.targets.all() {
+            for database in self.databases.values() {
+                target.select(*database)?;
+                let size = target.keyspace().size().map_err(Failure::Destination)?;
+                if size > 0 {
+                    return Err(Failure::Usage(format!(
+                        "the destination is not empty: database {database} has {}; {advice}",
+                        progress::keys(size)
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, replaces: bool) -> Result<(), Failure> {
+        if !replaces {
+            self.check_empty("pass --replace to overwrite the keys that the source also has")?;
+        }
+        let skew_ms = self.source().now_ms()?.abs_diff(self.target().now_ms());
+        if skew_ms >= CLOCK_TOLERANCE_MS {
+            report::warn(&format!("the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"));
+        }
+        Ok(())
+    }
+
+    /// Returns the current shard of the source.
+    pub fn source(&mut self) -> &mut Source {
+        self.sources.current()
+    }
+
+    /// Returns the current shard of the destination.
+    pub fn target(&mut self) -> &mut Target {
+        self.targets.current()
+    }
+
+    /// Returns the destination's database for each of the source's that can be copied.
+    pub fn databases(&self) -> &BTreeMap<u32, Space> {
+        &self.databases
+    }
+
+    pub fn bar(&self) -> &ProgressBar {
+        &self.bar
     }
 
     /// Runs the three passes. Returns the number of keys that both sides have.
@@ -268,13 +312,13 @@ impl Migration {
     }
 
     /// Selects a database at all shards of the destination.
-    fn select(&mut self, database: Space) -> Result<(), Failure> {
+    pub fn select(&mut self, database: Space) -> Result<(), Failure> {
         (0..self.targets.all().len())
             .try_for_each(|shard| self.retry(|this| Ok(this.targets.choose(shard).select(database)?)))
     }
 
     /// Runs a step, and repeats it on the next server while the destination is unavailable.
-    fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+    pub fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         for _ in 0..RETRIES {
             match step(self) {
                 Err(failure) if is_transient(&failure) => {}
@@ -288,19 +332,20 @@ impl Migration {
     }
 
     /// Sends requests that can be repeated to the destination.
-    fn ask<T>(&mut self, mut step: impl FnMut(Keyspace<'_>) -> Result<T, PageError>) -> Result<T, Failure> {
+    pub fn ask<T>(&mut self, mut step: impl FnMut(Keyspace<'_>) -> Result<T, PageError>) -> Result<T, Failure> {
         self.retry(|this| step(this.targets.current().keyspace()).map_err(Failure::Destination))
     }
 
     /// Starts a progress bar, and returns the sizes of the source's databases.
-    fn begin(&mut self, label: &'static str) -> Result<BTreeMap<u32, u64>, Failure> {
+    pub fn begin(&mut self, label: &'static str) -> Result<BTreeMap<u32, u64>, Failure> {
         let sizes = total_sizes(&mut self.sources)?;
         self.bar.finish_and_clear();
         self.bar = progress::bar(label, Unit::Keys, Some(sizes.values().copied().fold(0, u64::saturating_add)));
         Ok(sizes)
     }
 
-    fn print(&self, database: u32, key: &[u8], what: &str) {
+    /// Prints a line about a key.
+    pub fn print(&self, database: u32, key: &[u8], what: &str) {
         let (start, rest) = key.split_at(key.len().min(SHOWN_KEY_LEN));
         let start = start.escape_ascii();
         let more = if rest.is_empty() { "" } else { "..." };
@@ -310,18 +355,12 @@ impl Migration {
 
     /// Lists a difference, unless a writer turns out to be its cause.
     fn report(&mut self, database: u32, key: &[u8], difference: Difference) -> Result<(), Failure> {
-        let what = match difference {
-            Difference::NotCopied(reason) => {
-                self.uncopied += 1;
-                format!("not copied: {reason}")
-            }
-            Difference::Mismatch(what) => {
-                self.sources.current().keyspace().check_writers()?;
-                what
-            }
-        };
+        match difference {
+            Difference::NotCopied(_) => self.uncopied += 1,
+            Difference::Mismatch(_) => self.sources.current().keyspace().check_writers()?,
+        }
         self.differences += 1;
-        self.print(database, key, &what);
+        self.print(database, key, &difference.to_string());
         if self.differences >= self.uncopied + MAX_MISMATCHES { Err(Failure::Mismatches) } else { Ok(()) }
     }
 
@@ -351,8 +390,18 @@ impl Migration {
             self.targets.choose(shard);
             for infos in groups(&infos, GROUP_BYTES, KeyInfo::small_bytes) {
                 match pass {
-                    Pass::Copy => self.copy(from, infos)?,
-                    Pass::Compare if self.databases.contains_key(&from) => self.compare(from, infos)?,
+                    Pass::Copy => {
+                        // The comparison reports the keys that cannot be read.
+                        for (info, failure) in self.copy(infos)?.iter().filter(|(_, failure)| is_rejection(failure)) {
+                            self.uncopied += 1;
+                            self.print(from, &info.key, &failure.to_string());
+                        }
+                    }
+                    Pass::Compare if self.databases.contains_key(&from) => {
+                        for (info, difference) in self.compare(infos, |_| false)? {
+                            self.report(from, &info.key, difference)?;
+                        }
+                    }
                     Pass::Compare => {
                         let reason = "Skink has databases 0 to 15; name a database in both URLs";
                         for info in infos {
@@ -360,12 +409,14 @@ impl Migration {
                         }
                     }
                 }
+                self.bar.inc(infos.len() as u64);
             }
         }
         Ok(())
     }
 
-    fn copy(&mut self, database: u32, infos: &[KeyInfo]) -> Result<(), Failure> {
+    /// Copies keys, of which the small ones have about [`GROUP_BYTES`]. Returns those that cannot be read or written.
+    pub fn copy<'a>(&mut self, infos: &'a [KeyInfo]) -> Result<Vec<(&'a KeyInfo, Failure)>, Failure> {
         let mut batch = Batch::new();
         let mut others = Vec::new();
         for (info, value) in infos.iter().zip(self.sources.current().keyspace().read_small(infos)?) {
@@ -377,21 +428,17 @@ impl Migration {
         match self.retry(|this| Ok(this.targets.current().write(&batch, &mut Writes::new(Existing::Replace))?)) {
             // Find out which key the destination rejects.
             Err(failure) if is_rejection(&failure) => others = infos.iter().collect(),
-            Err(failure) => return Err(failure),
-            Ok(()) => self.bar.inc(batch.len() as u64),
+            written => written?,
         }
+        let mut failed = Vec::new();
         for info in others {
             match self.retry(|this| this.copy_key(info)) {
-                Err(Failure::Source(error)) if concerns_key(&error) => {}
-                Err(failure) if is_rejection(&failure) => {
-                    self.uncopied += 1;
-                    self.print(database, &info.key, &failure.to_string());
-                }
+                Err(Failure::Source(error)) if concerns_key(&error) => failed.push((info, error.into())),
+                Err(failure) if is_rejection(&failure) => failed.push((info, failure)),
                 copied => copied?,
             }
-            self.bar.inc(1);
         }
-        Ok(())
+        Ok(failed)
     }
 
     fn copy_key(&mut self, info: &KeyInfo) -> Result<(), Failure> {
@@ -420,7 +467,14 @@ impl Migration {
         })
     }
 
-    fn compare(&mut self, database: u32, infos: &[KeyInfo]) -> Result<(), Failure> {
+    /// Compares keys, of which the small ones have about [`GROUP_BYTES`]. Returns those that differ, unless they are
+    /// known to have changed.
+    pub fn compare<'a>(
+        &mut self,
+        infos: &'a [KeyInfo],
+        has_changed: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<(&'a KeyInfo, Difference)>, Failure> {
+        let mut differences = Vec::new();
         let hasher = self.hasher.clone();
         let digests = |values: Vec<Option<Value>>| {
             Vec::from_iter(values.into_iter().map(|value| Some(Digest::default().with(&hasher, value?))))
@@ -433,15 +487,35 @@ impl Migration {
             let is_equal = original.is_some() && original == copy && info.expires_at_ms == unsigned(&expiry);
             // A difference must show twice, because a scan repeats elements while Redis shrinks their table.
             if !is_equal
+                && !has_changed(&info.key)
                 && self.difference(info)?.is_some()
                 && !self.has_expired(info)?
+                && !has_changed(&info.key)
                 && let Some(difference) = self.difference(info)?
             {
-                self.report(database, &info.key, difference)?;
+                differences.push((info, difference));
             }
-            self.bar.inc(1);
         }
-        Ok(())
+        Ok(differences)
+    }
+
+    /// Returns whether a stream has the same groups and counters on both sides. Its entries are not read.
+    pub fn has_equal_groups(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let hasher = self.hasher.clone();
+        let digest = |mut side: Keyspace<'_>| {
+            let mut digest = Digest::default();
+            let read = pages::read_groups(&mut |request| side.request(request), key, &mut |element| {
+                let part = Part { value_type: ValueType::Stream, number: 1, is_last: false, elements: vec![element] };
+                digest = digest.with(&hasher, Value::Part(part));
+                Ok(())
+            });
+            match read {
+                Err(error) if !concerns_key(&error) => Err(error),
+                read => Ok(read.ok().map(|()| digest)),
+            }
+        };
+        let original = digest(self.source().keyspace())?;
+        Ok(original.is_some() && original == self.ask(digest)?)
     }
 
     fn has_expired(&mut self, info: &KeyInfo) -> Result<bool, PageError> {
@@ -543,7 +617,7 @@ fn row(info: &KeyInfo, value: Value) -> (u64, Record) {
 }
 
 /// Returns whether other keys can still be read after this error.
-fn concerns_key(error: &PageError) -> bool {
+pub fn concerns_key(error: &PageError) -> bool {
     match error {
         PageError::Client(_) | PageError::Written => false,
         PageError::Refused(text) => concerns_request(text),
@@ -554,7 +628,7 @@ fn concerns_key(error: &PageError) -> bool {
 /// Returns whether the destination is unavailable, so that the step may succeed later or on another server.
 fn is_transient(failure: &Failure) -> bool {
     match failure {
-        Failure::Destination(PageError::Client(_)) | Failure::Disturbed => true,
+        Failure::Destination(PageError::Client(_)) | Failure::Disturbed | Failure::Unreachable(_) => true,
         Failure::Destination(PageError::Refused(text)) => {
             // A replica that is cut off redirects to another one of its shard.
             let code = ErrorCode::of(text);
@@ -565,7 +639,7 @@ fn is_transient(failure: &Failure) -> bool {
 }
 
 /// Returns whether the destination has rejected the contents of a write.
-fn is_rejection(failure: &Failure) -> bool {
+pub fn is_rejection(failure: &Failure) -> bool {
     matches!(failure, Failure::Destination(PageError::Refused(text)) if ErrorCode::of(text) == ErrorCode::Generic)
 }
 

@@ -16,7 +16,12 @@ use std::error::Error;
 
 /// A connection to the source. Only reads are sent on it.
 pub struct Source {
+    connector: Connector,
     client: Client,
+    /// Whether writers are expected, so that none is looked for.
+    is_in_use: bool,
+    /// See [`Keyspace::shift_ms`].
+    shift_ms: i64,
     max_value_len: usize,
     has_field_expiry: bool,
     /// The database that the URL names.
@@ -42,7 +47,7 @@ impl Source {
             tls_key: arguments.from_tls_key.clone(),
         };
         let connector = Connector::new(&url.server, &access).map_err(|error| with_source_options(&error))?;
-        let connect = |connector: &Connector| Source::connect(connector, url.database, max_value_len);
+        let connect = |connector: &Connector| Source::connect(connector, url.database, arguments.follow, max_value_len);
         let mut first = connect(&connector)?;
         let seed = first.client.address().to_string();
         let mut sources = if first.client.is_cluster() {
@@ -61,13 +66,17 @@ impl Source {
         Ok(sources)
     }
 
-    fn connect(connector: &Connector, only: Option<u32>, max_value_len: usize) -> Result<Source, PageError> {
-        let client = connector.connect(Timeouts::default()).map_err(|error| match error {
-            ClientError::NothingListens { address } => Refused(format!("no server is listening on {address}")),
-            error => with_source_options(&error),
-        })?;
+    fn connect(
+        connector: &Connector,
+        only: Option<u32>,
+        is_in_use: bool,
+        max_value_len: usize,
+    ) -> Result<Source, PageError> {
         let mut source = Source {
-            client,
+            connector: connector.clone(),
+            client: connect(connector)?,
+            is_in_use,
+            shift_ms: 0,
             max_value_len,
             has_field_expiry: false,
             only,
@@ -79,6 +88,16 @@ impl Source {
         source.has_field_expiry = source.keyspace().knows(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""])?;
         source.detector = WriterDetector::new(source.keyspace().info()?, only);
         Ok(source)
+    }
+
+    /// Opens another connection to the server.
+    pub fn connect_again(&self) -> Result<Client, PageError> {
+        connect(&self.connector)
+    }
+
+    /// Sets [`Keyspace::shift_ms`].
+    pub fn shift_times(&mut self, shift_ms: i64) {
+        self.shift_ms = shift_ms;
     }
 
     fn check_kind(&mut self) -> Result<(), PageError> {
@@ -129,7 +148,8 @@ impl Source {
             client: &mut self.client,
             max_value_len: self.max_value_len,
             has_field_expiry: self.has_field_expiry,
-            detector: Some((&mut self.detector, self.selected)),
+            shift_ms: self.shift_ms,
+            detector: (!self.is_in_use).then_some((&mut self.detector, self.selected)),
         }
     }
 
@@ -162,7 +182,9 @@ impl Source {
                 selected => selected?,
             }
             let size = self.keyspace().size()?;
-            self.detector.check_size(database, size)?;
+            if !self.is_in_use {
+                self.detector.check_size(database, size)?;
+            }
             if size > 0 {
                 sizes.insert(database, size);
             }
@@ -177,6 +199,13 @@ impl Source {
         let exists = |reply: &Reply| matches!(reply, Reply::Status(name) if name != "none");
         Ok(keys.into_iter().zip(types).filter(|(_, reply)| !exists(reply)).map(|(key, _)| key).collect())
     }
+}
+
+fn connect(connector: &Connector) -> Result<Client, PageError> {
+    connector.connect(Timeouts::default()).map_err(|error| match error {
+        ClientError::NothingListens { address } => Refused(format!("no server is listening on {address}")),
+        error => with_source_options(&error),
+    })
 }
 
 fn unlisted(error: ListError) -> PageError {

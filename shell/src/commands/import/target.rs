@@ -8,7 +8,8 @@ use super::writes::Writes;
 use crate::client::info::Info;
 use crate::client::shards::{self, Coverage, ListError, Shard};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
-use crate::dump::Record;
+use crate::config::cli::Existing;
+use crate::dump::{Record, Request};
 use skink_engine::command::{DEFAULT_MAX_VALUE_LEN, ShardState};
 use skink_engine::key::Space;
 use std::time::Instant;
@@ -69,6 +70,17 @@ pub struct Target {
     max_value_len: usize,
     /// The server's clock in milliseconds since the Unix epoch, and when it was read. The local clock may be wrong.
     clock: (u64, Instant),
+    timeouts: Timeouts,
+    sent: Sent,
+}
+
+/// What an import has sent to its destination.
+#[derive(Default, Clone, Copy)]
+pub struct Sent {
+    /// The number of write commands.
+    pub writes: u64,
+    /// The number of failovers. Each leaves it unknown how many of the writes have arrived.
+    pub failovers: u64,
 }
 
 impl Target {
@@ -98,7 +110,22 @@ impl Target {
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
-        Ok(Target { connector, client, is_shard, max_value_len, clock: (now_ms, Instant::now()) })
+        let (clock, timeouts, sent) = ((now_ms, Instant::now()), Timeouts::default(), Sent::default());
+        Ok(Target { connector, client, is_shard, max_value_len, clock, timeouts, sent })
+    }
+
+    /// Changes the timeouts, also for a connection to the next server.
+    pub fn set_timeouts(&mut self, timeouts: Timeouts) -> Result<(), ClientError> {
+        self.timeouts = timeouts;
+        self.client.set_timeouts(timeouts)
+    }
+
+    pub fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    pub fn sent(&self) -> Sent {
+        self.sent
     }
 
     /// Returns whether this may be a shard, which has only database 0 and refuses keys of several slots.
@@ -123,13 +150,15 @@ impl Target {
             client: &mut self.client,
             max_value_len: self.max_value_len,
             has_field_expiry: false,
+            shift_ms: 0,
             detector: None,
         }
     }
 
     /// Connects to the next server that answers.
     pub fn fail_over(&mut self) -> Result<(), ClientError> {
-        self.client = self.connector.fail_over(self.client.address(), Timeouts::default())?;
+        self.sent.failovers += 1;
+        self.client = self.connector.fail_over(self.client.address(), self.timeouts)?;
         Ok(())
     }
 
@@ -165,9 +194,18 @@ impl Target {
 
     /// Writes the batch durably.
     pub fn write(&mut self, batch: &Batch, writes: &mut Writes) -> Result<(), TargetError> {
-        let now_ms = self.now_ms();
-        batch.iter().try_for_each(|(line, record)| writes.add(&mut self.client, *line, record, now_ms))?;
-        writes.flush(&mut self.client)
+        let (now_ms, before) = (self.now_ms(), writes.totals.commands);
+        let added = batch.iter().try_for_each(|(line, record)| writes.add(&mut self.client, *line, record, now_ms));
+        let result = added.and_then(|()| writes.flush(&mut self.client));
+        self.sent.writes += writes.totals.commands - before;
+        result
+    }
+
+    /// Runs write commands durably.
+    pub fn execute(&mut self, requests: impl IntoIterator<Item = Request>) -> Result<(), TargetError> {
+        let mut writes = Writes::new(Existing::Replace);
+        requests.into_iter().for_each(|request| writes.add_command(request));
+        self.write(&Batch::new(), &mut writes)
     }
 }
 

@@ -2,13 +2,16 @@
 //!
 //! Only proof stops an import, so that it succeeds once the writers of its keys are stopped. Doubt is a warning.
 
+use crate::client::{Budget, Client, Reply};
 use crate::dump::pages::PageError;
 use crate::terminal::report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const CHANGES: &str = "rdb_changes_since_last_save";
+/// The field that counts the changes of all keys, except by expiry on a master.
+pub const CHANGES: &str = "rdb_changes_since_last_save";
+const MAX_INFO_LEN: usize = 16 << 20;
 /// A server that seems to have more databases is taken to ignore `SELECT`.
 pub const MAX_DATABASES: u32 = 1 << 17;
 
@@ -17,9 +20,31 @@ pub const MAX_DATABASES: u32 = 1 << 17;
 pub struct Info(BTreeMap<String, String>);
 
 impl Info {
-    pub fn parse(text: &str) -> Info {
+    /// Sends an `INFO` request.
+    pub fn ask(client: &mut Client, request: &[&[u8]]) -> Result<Info, PageError> {
+        let mut budget = Budget { total: MAX_INFO_LEN, ..Budget::default() };
+        let text = match client.pipeline_within([request.to_vec()].into_iter(), &mut budget)?.pop() {
+            Some(Reply::Verbatim(text) | Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
+            Some(Reply::Error(text)) => return Err(PageError::Refused(text)),
+            _ => return Err(PageError::Unexpected),
+        };
         let fields = text.lines().take(MAX_DATABASES as usize).filter_map(|line| line.split_once(':'));
-        Info(fields.map(|(name, value)| (name.into(), value.into())).collect())
+        Ok(Info(fields.map(|(name, value)| (name.into(), value.into())).collect()))
+    }
+
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Returns the number and the value of each field like `db0` or `replica1`.
+    pub fn numbered(&self, prefix: &'static str) -> impl Iterator<Item = (u32, &str)> {
+        self.0.iter().filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?.parse().ok()?, value.as_str())))
+    }
+
+    /// Adds up the calls of some commands in `commandstats`, where they have names like `set` and `xgroup|create`.
+    pub fn calls(&self, is_counted: impl Fn(&str) -> bool) -> u64 {
+        let lines = self.0.iter().filter(|(name, _)| name.strip_prefix("cmdstat_").is_some_and(&is_counted));
+        sum(lines.map(|(_, line)| line.as_str()), "calls")
     }
 
     pub fn number(&self, name: &str) -> u64 {
@@ -36,15 +61,19 @@ impl Info {
 
     /// Returns the databases that have keys.
     pub fn databases(&self) -> impl Iterator<Item = u32> {
-        self.0.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
+        self.numbered("db").map(|(number, _)| number)
     }
 
     /// Adds up a count in lines like `db0:keys=2,expires=1` over all databases.
     fn total(&self, name: &str) -> u64 {
-        let lines = self.databases().filter_map(|number| self.0.get(&format!("db{number}")));
-        let pairs = lines.flat_map(|line| line.split(','));
-        pairs.filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).fold(0, u64::saturating_add)
+        sum(self.numbered("db").map(|(_, line)| line), name)
     }
+}
+
+/// Adds up one count in lines like `keys=2,expires=1`.
+fn sum<'a>(lines: impl Iterator<Item = &'a str>, name: &str) -> u64 {
+    let pairs = lines.flat_map(|line| line.split(','));
+    pairs.filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).fold(0, u64::saturating_add)
 }
 
 /// Compares each observation of the source with the previous one. Proof of a write is [`PageError::Written`].

@@ -33,6 +33,8 @@ pub struct Totals {
     pub expired: u64,
     pub kept: u64,
     pub first_kept_line: Option<u64>,
+    /// The write commands that were sent.
+    pub commands: u64,
 }
 
 /// What a reply tells, unless it is an error.
@@ -80,6 +82,11 @@ impl Writes {
             Value::Part(part) => return self.add_part(client, line, record, part, now_ms),
         }
         Ok(())
+    }
+
+    /// Adds a write command whose reply matters only if it is an error.
+    pub fn add_command(&mut self, request: Request) {
+        self.queue.push((request, Meaning::Nothing, 0));
     }
 
     fn add_part(
@@ -141,6 +148,8 @@ impl Writes {
 
     /// Sends the requests, and waits until they are durable.
     pub fn flush(&mut self, client: &mut Client) -> Result<(), TargetError> {
+        let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"EXEC" | b"WATCH" | b"PEXPIRETIME");
+        self.totals.commands += self.queue.iter().filter(|(request, ..)| is_write(&request[0])).count() as u64;
         let requests = self.queue.iter().map(|(request, ..)| request.iter().map(Vec::as_slice).collect());
         for (reply, (_, meaning, line)) in client.pipeline(requests)?.into_iter().zip(self.queue.drain(..)) {
             let replies = reply.items().unwrap_or(std::slice::from_ref(&reply));
@@ -173,7 +182,7 @@ impl Writes {
 ///
 /// With `keeps_slot`, the last four characters give it the key's slot. A hash tag could not: it would have no effect
 /// after `{}`, for example.
-fn staging_key(key: &[u8], keeps_slot: bool) -> Vec<u8> {
+pub fn staging_key(key: &[u8], keeps_slot: bool) -> Vec<u8> {
     let suffix = format!("{STAGING_INFIX}{:08x}", crc32fast::hash(key));
     let mut name = [&key[..key.len().min(MAX_V7_KEY_LEN - suffix.len())], suffix.as_bytes()].concat();
     if keeps_slot {

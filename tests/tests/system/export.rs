@@ -1,6 +1,7 @@
 //! `skink export`, `skink import` and the `EXPORT` command.
 
 mod collections;
+mod follow;
 mod migration;
 
 use skink_tests::cluster::wait_until;

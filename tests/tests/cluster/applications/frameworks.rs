@@ -8,7 +8,7 @@ use super::program::Program;
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, others};
 use skink_tests::tools::{node_with_redis_clients as node, python_with_redis_py as python};
-use skink_tests::{Cluster, RedisServer, Watchdog, server};
+use skink_tests::{Cluster, LiveImport, RedisServer, Watchdog, server};
 use std::process::Command;
 
 const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/frameworks");
@@ -161,5 +161,33 @@ fn bullmq_finishes_a_queue_imported_from_redis() {
     assert_eq!(import.code, Some(0), "{}", import.text);
     drop(redis);
     start(&mut node(), &format!("bullmq_move.js finish {}", urls(&cluster)[0])).finish();
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "runs alone, and needs Node, npm and valkey-server"]
+fn bullmq_finishes_a_queue_that_was_followed_through_a_failover() {
+    let _watchdog = Watchdog::minutes(10, "bullmq_finishes_a_queue_that_was_followed_through_a_failover");
+    let (valkey, mut cluster) = (RedisServer::start_program("valkey-server", &[]), Cluster::start(SMALL));
+    let leader = cluster.leader();
+    let followers = others(leader);
+    let servers = [leader, followers[0], followers[1]].map(|replica| cluster.addresses().client(replica));
+    // A write at a replica that the import was not given is noticed too.
+    let mut import = LiveImport::ready(valkey.address(), &servers[0]);
+    cluster.wire(followers[0]).insist_on("FLUSHALL");
+    import.confirm();
+    import.expect_end(1, "another client");
+
+    let mut application = start(&mut node(), &format!("bullmq_follow.js run redis://{}", valkey.address()));
+    assert_eq!(application.next().as_deref(), Some("started"));
+    let mut import = LiveImport::ready(valkey.address(), &servers.join(","));
+    cluster.kill9(leader);
+    import.wait_for("comparing all keys again");
+    application.proceed();
+    let jobs = application.finish().concat();
+    import.succeed();
+    drop(valkey);
+    start(&mut node(), &format!("bullmq_follow.js finish redis://{} {jobs}", servers[1])).finish();
+    cluster.restart(leader);
     cluster.finish();
 }

@@ -23,12 +23,12 @@ fn import(from: &str, to: &str, options: &[&str], code: i32) -> String {
 }
 
 #[track_caller]
-fn assert_has(text: &str, part: &str) {
+pub fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in: {text}");
 }
 
 /// Runs commands that are separated by semicolons.
-fn execute(mut wire: Wire, script: &str) {
+pub fn execute(mut wire: Wire, script: &str) {
     for line in script.split(';') {
         let reply = wire.call(&line.split_whitespace().map(str::as_bytes).collect::<Vec<_>>());
         assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
@@ -85,6 +85,10 @@ fn contents(address: &str) -> BTreeMap<(u8, Vec<u8>), String> {
 fn canonical(value: &Value) -> String {
     let ignored = ["radix-", "idmp-", "iids-", "pids-", "nacked-", "seen-time", "active-time", "lag", "recorded-"];
     let mut parts: Vec<String> = match value {
+        // A pending entry whose delivery time was taken from the clock, and has moved by an unknown latency.
+        Value::Array(items) if let [start @ .., Value::Int(1_100_000_000_000..), count] = &items[..] => {
+            start.iter().chain([count]).map(canonical).collect()
+        }
         Value::Array(items) | Value::Set(items) => items.iter().map(canonical).collect(),
         Value::Map(pairs) => pairs.iter().map(|(name, value)| canonical(name) + "=" + &canonical(value)).collect(),
         Value::BulkString(bytes) => return bytes.escape_ascii().to_string(),
@@ -100,13 +104,13 @@ fn canonical(value: &Value) -> String {
     format!("[{}]", parts.join(","))
 }
 
-fn assert_same(original: &str, copy: &str) {
+pub fn assert_same(original: &str, copy: &str) {
     let (original, copy) = (contents(original), contents(copy));
     assert_eq!(original.len(), copy.len());
     original.iter().zip(&copy).for_each(|(original, copy)| assert_eq!(original, copy));
 }
 
-fn fill(redis: &RedisServer) {
+pub fn fill(redis: &RedisServer) {
     let script = "for i = 1, 1200 do
         local long = string.rep('x', 100) .. i
         redis.call('SET', i, i) redis.call('RPUSH', 'list', long) redis.call('SADD', 'set', long)

@@ -5,7 +5,7 @@ use super::process::Process;
 use rustix::process::Signal;
 use skink_tests::cluster::{Addresses, REPLICAS};
 use skink_tests::wire::pipeline;
-use skink_tests::{Watchdog, Wire};
+use skink_tests::{LiveImport, RedisServer, Watchdog, Wire};
 use std::path::PathBuf;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tempfile::TempDir;
@@ -52,6 +52,27 @@ impl Machines {
 
 fn is_refused(reply: &str) -> bool {
     reply.starts_with("-CLOCKAHEAD nothing was executed") && reply.contains("skink restore --reset-clock")
+}
+
+#[test]
+#[ignore = "needs libfaketime and redis72-server"]
+fn live_import_keeps_times_to_live_between_different_clocks() {
+    let _watchdog = Watchdog::minutes(3, "live_import_keeps_times_to_live_between_different_clocks");
+    let (machines, source) = (Machines::new(), RedisServer::start());
+    source.wire().say("SET session v EX 1800");
+    for (replica, offset) in [(1, "+1h"), (2, "-1h")] {
+        let (server, address) = (machines.start(replica, offset, false), machines.addresses.client(replica));
+        let mut wire = server.wire();
+        wire.insist_on("DBSIZE");
+        assert!(LiveImport::ready(source.address(), &address).succeed().contains("expiry times are shifted"));
+        let ttl = wire.say("TTL session");
+        assert!((1600..=1801).contains(&ttl[1..].trim_end_matches("\\r\\n").parse().unwrap()), "{ttl}");
+
+        wire.insist_on("FLUSHALL");
+        let import = LiveImport::ready(source.address(), &address);
+        machines.set_clock(replica, "+2h");
+        import.expect_end(1, "has jumped");
+    }
 }
 
 #[test]

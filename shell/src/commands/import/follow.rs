@@ -430,7 +430,7 @@ impl Follower {
     }
 
     /// Compares the keys of `infos`, and checks that the destination lacks the rest of `names`. Returns the
-    /// differences, except those of keys to `skip`. A key that expires within the tolerance for clocks counts as absent.
+    /// differences, except those of keys to `skip`. A key that is about to expire counts as absent.
     fn differences(
         &mut self,
         names: &[Vec<u8>],
@@ -494,11 +494,8 @@ impl Follower {
             return Ok(true);
         };
         self.operator.expect_confirmation();
-        for (database, key, what) in
-            if found.differing.is_empty() && is_written { found.changed } else { found.differing }
-        {
-            self.migration.print(database, &key, &what);
-        }
+        let shown = if found.differing.is_empty() && is_written { found.changed } else { found.differing };
+        shown.iter().for_each(|(database, key, what)| self.migration.print(*database, key, what));
         say(&format!(
             "nothing is finished: {obstacle}. Do not use Skink yet. The import keeps following: stop all writers, \
              including idle workers and schedulers (CLIENT LIST at the source shows them), then press Enter again"

@@ -187,6 +187,13 @@ fn failures_end_in_an_error() {
         import.confirm();
         assert_has(&import.expect_end(1, error), "the destination is incomplete");
     }
+    // This write counts although its client never gets a reply.
+    let (import, _source) = start();
+    let mut wire = skink.wire();
+    wire.send(b"BLPOP none 0\r\n");
+    skink.wait_for_info("blocked_clients", |count| count == 1);
+    drop(wire);
+    import.expect_end(1, "another client");
     for signal in [Signal::INT, Signal::TERM] {
         let (import, _source) = start();
         import.signal(signal);

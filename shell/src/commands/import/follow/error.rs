@@ -88,8 +88,8 @@ pub enum Cause {
     ClockJump,
     /// No confirmation can arrive.
     #[error(
-        "standard input has ended, so the end of the import cannot be confirmed; run it in a terminal (docker run -it), \
-         or keep a pipe open and write a line to it once the writers are stopped"
+        "standard input has ended, so the end of the import cannot be confirmed; run it in a terminal \
+         (docker run -it), or keep a pipe open and write a line to it once the writers are stopped"
     )]
     NoInput,
     /// The process received SIGINT or SIGTERM.

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 use skink_tests::cluster::wait_until;
-use skink_tests::{RedisServer, Server, Shards, ValkeyCluster, Watchdog, Wire, binary};
+use skink_tests::{LiveImport, RedisServer, Server, Shards, ValkeyCluster, Watchdog, Wire, binary};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 
@@ -173,6 +173,7 @@ fn redis_and_redis_cluster_fill_all_shards() {
     };
     [&cluster.low, &cluster.high, &single].iter().for_each(|server| fill(server.wire()));
 
+    LiveImport::start(single.address(), shards.low.address(), &[]).expect_end(1, "sharded destination");
     single.wire().exchange("SELECT 2; SET other 1", "+OK; +OK");
     assert_has(&import(&single, &shards.low, &[], 1), "keys in database 2");
     single.wire().exchange("SELECT 2; DEL other", "+OK; :1");

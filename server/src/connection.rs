@@ -39,13 +39,14 @@ use crate::activity::counters::ThreadCounters;
 use crate::activity::feed::FeedReader;
 use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::config::sizes::{MAX_OUTPUT, SMALL_INPUT};
-use crate::config::timeouts::{HALF_CLOSE_TIME, MIN_RETURN_DELAY};
+use crate::config::timeouts::{HALF_CLOSE_TIME, MIN_RETURN_DELAY, UNATTENDED_SEARCH_TIME};
 use crate::context::ServerContext;
 use crate::net::Port;
 use crate::net::admission::Slot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
 use crate::redis::Request;
+use crate::resp::Frame;
 use admin::lease::Lease;
 use admin::{backup, export};
 use data::blocking::{self, Blocking};
@@ -73,6 +74,9 @@ use std::time::Duration;
 
 /// Number of requests to start before yielding to other connections.
 const MAX_BURST: usize = 128;
+
+const SEARCH_CANCELLED: &str =
+    "ERR the search was cancelled because the client closed its side of the connection; keep it open until the reply";
 
 /// State shared by the connections of one IO thread.
 pub(crate) struct ThreadContext {
@@ -348,6 +352,9 @@ impl Connection {
         if polled.is_pending() && stage == Stage::Ending && self.pipeline.abandon_operation() {
             polled = Poll::Ready(Some(OperationResult::Close));
         }
+        if polled.is_pending() && self.is_search_unattended() && self.pipeline.abandon_operation() {
+            polled = Poll::Ready(Some(OperationResult::Frame(Frame::error(SEARCH_CANCELLED))));
+        }
         if let Poll::Ready(finished) = polled {
             if let Some(result) = finished {
                 if let OperationResult::Prepared(..) = result {
@@ -384,7 +391,7 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
         if !self.can_start() {
-            if self.context.server.replica.awaits_long_script() {
+            if self.context.server.replica.awaits_long_script() || self.pipeline.search().is_some() {
                 self.watch_for_departure(cx)?;
             }
             // All other events have a waker registered. Do not read from the socket: this is the backpressure.
@@ -576,7 +583,12 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads a little ahead while requests wait for a long script, to notice if the client gives up.
+    /// Returns whether a search is running for a client that has probably left. Each of its slices causes a new check.
+    fn is_search_unattended(&self) -> bool {
+        self.has_input_ended && self.pipeline.search().is_some_and(|it| it.began.elapsed() > UNATTENDED_SEARCH_TIME)
+    }
+
+    /// Reads a little ahead while requests wait for a long script or a search, to notice if the client gives up.
     fn watch_for_departure(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while self.state == State::Open
             && !self.has_input_ended
@@ -612,8 +624,8 @@ impl Connection {
     /// Returns the bytes that earlier requests left in memory, to be charged with the input. `None` exempts an
     /// unauthenticated client, which has small limits of its own and must not consume the shared budget.
     fn retained_bytes(&self) -> Option<usize> {
-        let bytes =
-            self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + self.statements.bytes();
+        let statements = self.statements.bytes() + self.pipeline.search().map_or(0, |search| search.bytes);
+        let bytes = self.session.name().len() + self.transaction.bytes() + self.watches.bytes() + statements;
         self.auth.is_authenticated().then_some(
             bytes + self.pipeline.script_bytes() + self.blocking.as_ref().map_or(0, |blocking| blocking.bytes()),
         )

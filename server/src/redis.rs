@@ -43,6 +43,7 @@ pub use request::{
     ExportRequest, FileRange, Hello, LocalRequest, Password, ReplyMode, Request, ServerQuery, StatementReply,
 };
 pub use rules::{InMulti, Rules, WaitsFor};
+pub(crate) use shape::result_too_large;
 pub use shape::{Awaited, RESULT_TOO_LARGE, Shape, Sources};
 pub use table::{CommandSpec, Flags, Release, Secrets, find};
 

@@ -54,7 +54,8 @@ use tokio::sync::{mpsc, watch};
 /// Maximum number of concurrent range reads and large reads. Each uses a thread, builds a long reply, and may keep one
 /// file of every segment mapped.
 const MAX_RANGE_READS: usize = 4;
-/// Maximum number of exports, and of cursors. Each may keep one replaced file of every segment on disk.
+/// Maximum number of exports, of cursors and of long searches. Each may keep one replaced file of every segment on
+/// disk.
 const MAX_EXPORTS: usize = 4;
 
 /// Why a server could not be started.
@@ -307,6 +308,7 @@ pub fn start_reporting(
         throttle,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
+        long_searches: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         cursors: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),
         tls,

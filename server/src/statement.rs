@@ -8,6 +8,8 @@
 //! READ 'log' [ASC | DESC] [LIMIT 10];                       the elements of a collection
 //! READ STALE ..;                                            from this replica's possibly stale state
 //! COUNT [WHERE <keys>];
+//! READ [name, age] WHERE <keys and fields> [ORDER BY KEY ..] [LIMIT 10];      a search of hashes
+//! COUNT WHERE <keys and fields>;
 //! UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
 //! UPSERT 'user:1' = 'Bob' [EXPIRE ..] [IF ..];
 //! DELETE 'user:1' [, 'user:2' ...];   DELETE 'user:1' [IF ..];
@@ -21,6 +23,7 @@
 //! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';   COMPACT;
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
+//! <fields>:  name LIKE 'A%'   age = != <> < <= > >= 30   age BETWEEN 30 AND 39   age IS [NOT] NULL
 //! ```
 //!
 //! Keywords are case-insensitive; strings are in single quotes, with `''` for a quote, or hexadecimal as `X'00ff'`;
@@ -31,14 +34,17 @@
 //! text -> token (lexer, winnow) -> grammar (one token ahead, no nesting) -> statements -> group -> transactions
 //! ```
 
+mod decimal;
 mod error;
 mod grammar;
 mod group;
 mod hint;
 mod literal;
 mod print;
+mod search;
 pub mod show;
 pub mod survey;
+mod terms;
 mod token;
 mod where_clause;
 
@@ -48,6 +54,7 @@ mod tests;
 pub use error::StatementError;
 pub use group::{GroupError, GroupProblem, group};
 pub use literal::{Field, Literal, is_printable};
+pub use search::{FieldCondition, Operand, Operator, Predicate, Search, SearchOutput};
 
 use error::Failure;
 use skink_engine::command::{Command, DEFAULT_MAX_VALUE_LEN};
@@ -84,13 +91,20 @@ pub enum Statement {
         /// Whether a read may be served from the possibly stale local state (`READ STALE`).
         is_stale: bool,
     },
+    /// A `READ` or `COUNT` of a range that names fields.
+    Search {
+        /// The search.
+        search: Box<Search>,
+        /// Whether it may be served from the possibly stale local state (`READ STALE`).
+        is_stale: bool,
+    },
     /// `BEGIN`: the statements up to `COMMIT` are one transaction.
     Begin,
     /// `COMMIT`.
     Commit,
     /// `ROLLBACK`: discards the statements since `BEGIN`.
     Rollback,
-    /// `EXPLAIN`; the inner statement is always a [`Statement::Command`].
+    /// `EXPLAIN`; the inner statement is always a [`Statement::Command`] or a [`Statement::Search`].
     Explain(Box<Statement>),
     /// `SHOW`.
     Show(ShowTopic),

@@ -6,7 +6,7 @@
 use crate::redis::{
     CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table,
 };
-use crate::statement::{ShowTopic, Statement, StatementKind};
+use crate::statement::{Search, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Action, Command, Expiry, Pattern, Range, RangeQuery, RowOperation, Usage};
 use smallvec::SmallVec;
@@ -118,6 +118,7 @@ impl<'a> Needs<'a> {
     pub(crate) fn of_statement(statement: &'a Statement) -> Vec<Needs<'a>> {
         vec![match statement {
             Statement::Command { command, kind, is_stale: _ } => return Needs::of_kind(kind, command),
+            Statement::Search { search, .. } => Needs::of_search(search),
             Statement::Explain(inner) => return Needs::of_statement(inner),
             Statement::Show(
                 ShowTopic::Status
@@ -158,6 +159,13 @@ impl<'a> Needs<'a> {
     pub(crate) fn of_cursor(query: &'a RangeQuery) -> Needs<'a> {
         let mut needs = Needs::commands(READ_WHERE);
         needs.keys.push((Keys::of_query(query), KeyAccess::READ));
+        needs
+    }
+
+    /// Returns the needs of a search, and of each page of its cursor. Even a count reveals what the fields hold.
+    pub(crate) fn of_search(search: &'a Search) -> Needs<'a> {
+        let mut needs = Needs::commands(&["scan", "hget"]);
+        needs.keys.push((Keys::of_query(&search.keys), KeyAccess::READ));
         needs
     }
 

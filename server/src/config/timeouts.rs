@@ -23,6 +23,11 @@ pub(crate) const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that ends its input this soon after a request has not timed out. It may still read the reply.
 pub(crate) const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
+/// How long a search runs before other range reads have their turn. Each slice starts with a seek in every segment.
+pub(crate) const SEARCH_SLICE: Duration = Duration::from_millis(50);
+/// How long a search may run for a client that has ended its input. One that is still reading looks just the same as
+/// one that has left.
+pub(crate) const UNATTENDED_SEARCH_TIME: Duration = Duration::from_secs(1);
 /// Time for which a client must accept no reply before its requests are read ahead. One that reads is only slowed down.
 pub(crate) const READ_AHEAD_DELAY: Duration = Duration::from_millis(50);
 /// How often a backlog that cannot grow tries again.

@@ -4,6 +4,7 @@ pub(super) mod blocking;
 mod flush;
 pub(super) mod router;
 pub(super) mod scripts;
+pub(super) mod search;
 pub(super) mod statements;
 pub(super) mod transaction;
 pub(super) mod watch;

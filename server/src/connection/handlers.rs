@@ -25,7 +25,7 @@ use crate::redis::{
     StatementReply, WaitsFor,
 };
 use crate::resp::{Frame, ProtocolVersion};
-use crate::statement::Statement;
+use crate::statement::{SearchOutput, Statement};
 use bytes::Bytes;
 use skink_engine::command::{Access, Action, Command, DatabaseCommand};
 use skink_replication::batch::WriteError;
@@ -328,6 +328,9 @@ impl Connection {
         let rows = reply == StatementReply::Rows;
         let address = self.socket.client;
         match <[Statement; 1]>::try_from(statements) {
+            Ok([Statement::Search { search, .. }]) if !self.charge(search.size()) => {
+                self.pipeline.refuse(OUT_OF_REQUEST_MEMORY)
+            }
             Ok([statement]) => statements::execute(self.router(), address, statement, rows),
             Err(statements) => {
                 if !self.charge(statements::estimate_bytes(&statements)) {
@@ -340,26 +343,34 @@ impl Connection {
     }
 
     fn open_cursor(&mut self, statements: &[Statement]) {
-        if let [Statement::Command { command, is_stale, .. }] = statements
-            && let Action::Database(DatabaseCommand::ReadRange(query)) = &command.action
-            && self.watches.is_empty()
-        {
-            let is_stale = *is_stale || self.session.stale_reads();
-            let selection = Selection::Cursor { database: command.database, query: query.clone(), is_stale };
-            export::begin(&mut self.export, &self.context, &mut self.pipeline, selection);
-        } else {
-            self.pipeline
-                .error("ERR a cursor reads exactly one READ WHERE in key order, on a connection without a WATCH");
-        }
+        let stale_reads = self.session.stale_reads();
+        let selection = match statements {
+            [Statement::Command { command, is_stale, .. }]
+                if let Action::Database(DatabaseCommand::ReadRange(query)) = &command.action
+                    && self.watches.is_empty() =>
+            {
+                let is_stale = *is_stale || stale_reads;
+                Selection::Cursor { database: command.database, query: query.clone(), is_stale }
+            }
+            [Statement::Search { search, is_stale }] if search.output != SearchOutput::Count => {
+                Selection::Search { search: search.clone(), is_stale: *is_stale || stale_reads }
+            }
+            _ => {
+                return self
+                    .pipeline
+                    .error("ERR a cursor reads exactly one READ WHERE in key order, on a connection without a WATCH");
+            }
+        };
+        export::begin(&mut self.export, &self.context, &mut self.pipeline, selection);
     }
 
     fn read_cursor(&mut self) {
         // The user or its rules may have changed since the cursor was opened.
-        if let Err(denial) = self.auth.authorize(|| self.export.get().map(|cursor| Needs::of_cursor(cursor.query()))) {
+        if let Err(denial) = self.auth.authorize(|| self.export.get().map(export::Snapshot::cursor_needs)) {
             self.record_denial(&denial);
             return self.pipeline.error(self.auth.explain(&denial));
         }
-        export::read(&mut self.export, &self.context, &mut self.pipeline, export::Snapshot::cursor_page);
+        export::next_page(&mut self.export, &self.context, &mut self.pipeline);
     }
 
     /// Answers or continues the request whose operation has finished. That is the oldest unanswered one, and a repeated

@@ -101,6 +101,14 @@ pub(super) struct Admitted {
     pub(super) reservation: Reservation,
 }
 
+/// The operation of a search, which may take so long that its client leaves.
+#[derive(Clone, Copy)]
+pub(super) struct RunningSearch {
+    pub(super) began: Instant,
+    /// The bytes of its request.
+    pub(super) bytes: usize,
+}
+
 /// The requests of a connection, from their start until their replies are sent.
 pub(crate) struct Pipeline {
     context: Rc<ThreadContext>,
@@ -120,6 +128,8 @@ pub(crate) struct Pipeline {
     operation: Option<Operation>,
     /// The effect of the latest operation.
     effect: Effect,
+    /// Set while the operation is a search.
+    search: Option<RunningSearch>,
     /// What replaces the newest request if that fails. No later request starts before that is known.
     fallback: Option<Operation>,
     /// The next request, if it must wait until `queue` is empty.
@@ -145,6 +155,7 @@ impl Pipeline {
             work: 0,
             operation: None,
             effect: Effect::None,
+            search: None,
             fallback: None,
             deferred: None,
             has_answered_with_array: false,
@@ -360,6 +371,16 @@ impl Pipeline {
         self.effect = effect;
     }
 
+    /// Like [`Pipeline::start`], for a search whose request keeps `bytes` in memory.
+    pub(super) fn start_search(&mut self, operation: Operation, bytes: usize) {
+        self.start(operation);
+        self.search = Some(RunningSearch { began: Instant::now(), bytes });
+    }
+
+    pub(super) fn search(&self) -> Option<RunningSearch> {
+        self.search
+    }
+
     /// Lets an operation answer the newest request if that fails at a limit or on a full disk, and so has no effect.
     /// The queue must be empty.
     pub(super) fn set_fallback(&mut self, operation: Option<Operation>) {
@@ -388,6 +409,7 @@ impl Pipeline {
 
     /// Drops the running operation, whose reply the caller must write. Returns whether there was one.
     pub(super) fn abandon_operation(&mut self) -> bool {
+        self.search = None;
         self.operation.take().is_some()
     }
 
@@ -686,7 +708,7 @@ impl Pipeline {
         }
         if let Some(operation) = &mut self.operation {
             if let Poll::Ready(result) = operation.as_mut().poll(cx) {
-                self.operation = None;
+                (self.operation, self.search) = (None, None);
                 return Poll::Ready(Some(result));
             }
         } else if has_capacity {

@@ -120,6 +120,7 @@ impl Reach {
     pub(crate) fn of_statement(statement: &Statement) -> Reach {
         match statement {
             Statement::Command { command, .. } => Reach::of_command(command),
+            Statement::Search { search, .. } => Reach::of_database(search.database),
             Statement::Explain(inner) => Reach::of_statement(inner),
             _ => Reach::default(),
         }

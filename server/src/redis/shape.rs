@@ -122,10 +122,7 @@ fn plain(reply: Reply) -> Frame {
         Reply::PairMap(pairs) => Frame::PairMap(pairs.into_iter().map(|(key, it)| (plain(key), plain(it))).collect()),
         // A truncated result would be mistaken for a complete one.
         Reply::Entries { entries, is_truncated: true } => {
-            let (count, last) = (entries.len(), Literal(entries.last().map_or(&[], |entry| &entry.key)));
-            Frame::error(format!(
-                "{RESULT_TOO_LARGE}: use STATEMENT CURSOR, or add LIMIT {count} and continue after the key {last}"
-            ))
+            result_too_large(entries.len(), entries.last().map_or(&[], |entry| &entry.key))
         }
         Reply::Entries { entries, is_truncated: false } => {
             let pair = |entry: Entry| Frame::Array(vec![Frame::Bulk(entry.key.clone()), value_of(&entry, None)]);
@@ -138,6 +135,14 @@ fn plain(reply: Reply) -> Frame {
             Frame::error(format!("{} transaction rolled back at command {}: {text}", error.code(), index + 1))
         }
     }
+}
+
+/// Returns the error for a range of which only `count` rows, up to the key `last`, fit in one reply.
+pub(crate) fn result_too_large(count: usize, last: &[u8]) -> Frame {
+    let last = Literal(last);
+    Frame::error(format!(
+        "{RESULT_TOO_LARGE}: use STATEMENT CURSOR, or add LIMIT {count} and continue after the key {last}"
+    ))
 }
 
 /// Returns the text of a statement's error. Unlike Redis's, that for a wrong type says what works instead.

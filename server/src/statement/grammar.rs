@@ -1,13 +1,14 @@
 //! The statement parser. It uses no recursion, and one token of lookahead except to tell fields from keys.
 
 use super::error::Failure;
+use super::terms::{field, key, value};
 use super::token::{Token, Tokens, shown};
 use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{
-    Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order, Put,
-    PutMode, RangeQuery, RowCommand, RowOperation, StringCommand, Unmet,
+    Command, Condition, Expiry, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order, Put, PutMode,
+    RowCommand, RowOperation, StringCommand, Unmet,
 };
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
@@ -104,8 +105,8 @@ fn checkpoint(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     }
 }
 
-/// Maximum number of keys in a text, equal to the argument limit. A short key takes 20 times its length in memory.
-const MAX_KEYS_PER_TEXT: usize = 1 << 20;
+/// Maximum number of fields that a search returns for each hash.
+const MAX_SEARCH_FIELDS: usize = 1024;
 
 /// Maximum folder length in bytes: the Linux path limit.
 const MAX_FOLDER_LEN: usize = 4095;
@@ -117,12 +118,7 @@ fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
     } else if tokens.keyword("READ")? {
         return read(tokens).map(Some);
     } else if tokens.keyword("COUNT")? {
-        let command = if tokens.keyword("WHERE")? {
-            DatabaseCommand::CountRange(RangeQuery { with_values: false, ..where_clause::conditions(tokens)? }).into()
-        } else {
-            DatabaseCommand::Count.into()
-        };
-        (command, StatementKind::Count)
+        return where_clause::count(tokens).map(Some);
     } else if tokens.keyword("UPDATE")? {
         (put(tokens, PutMode::Update)?, StatementKind::Update)
     } else if tokens.keyword("UPSERT")? {
@@ -171,13 +167,16 @@ fn options<T>(tokens: &mut Tokens<'_>, mode: PutMode, after_if: Rule<T>) -> Resu
 
 fn read(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     // A field may have that name too.
-    let is_field = tokens.is_at("STALE")? && fields_from(&mut tokens.clone()).is_some();
+    let is_field = tokens.is_at("STALE")?
+        && (fields_from(&mut tokens.clone()).is_some() || fields_where(&mut tokens.clone())?.is_some());
     let is_stale = !is_field && tokens.keyword("STALE")?;
     let (command, kind) = if let Some(fields) = fields_from(tokens) {
         (RowCommand { key: key(tokens)?, operation: RowOperation::Get { fields } }.into(), StatementKind::Read)
-    } else if let Some(command) = where_clause::read(tokens)? {
-        (command.into(), StatementKind::ReadWhere)
     } else {
+        let fields = fields_where(tokens)?;
+        if let Some(statement) = where_clause::read(tokens, fields, is_stale)? {
+            return Ok(statement);
+        }
         match <[Bytes; 1]>::try_from(list(tokens, "keys", key)?) {
             Ok([key]) => (read_one(tokens, key)?, StatementKind::Read),
             Err(keys) => (StringCommand::ReadMany { keys }.into(), StatementKind::ReadMany),
@@ -306,50 +305,31 @@ fn fields_from(tokens: &mut Tokens<'_>) -> Option<Vec<Bytes>> {
     if !ahead.keyword("FROM").ok()? {
         return None;
     }
+    // In `READ WHERE from = 1`, the field is `from`.
+    if is_lone_keyword(tokens, fields.len()).ok()? && !matches!(ahead.peek().ok()?.0, Token::Text(_)) {
+        return None;
+    }
     *tokens = ahead;
     Some(fields)
 }
 
-/// Parses a field. Without quotes it must be ASCII, so that typographic quotes and spaces do not become part of it.
-fn field(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    let (field, offset) = tokens.require_quotable("a field, as a word or in single quotes", |token| match token {
-        Token::Word(word) if word.is_ascii() => Some(Bytes::copy_from_slice(word)),
-        Token::Text(text) => Some(text.clone()),
-        _ => None,
-    })?;
-    count_name(tokens, offset).map(|()| field)
-}
-
-fn key(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    let (key, offset) = tokens.text("a key in single quotes", "key", usize::MAX)?;
-    count_name(tokens, offset).map(|()| key)
-}
-
-fn count_name(tokens: &mut Tokens<'_>, offset: usize) -> Result<(), Failure> {
-    tokens.keys += 1;
-    if tokens.keys > MAX_KEYS_PER_TEXT {
-        return Err(Failure::new(offset, format!("a request may name at most {MAX_KEYS_PER_TEXT} keys and fields")));
+/// Takes a list of fields, if one comes next and `WHERE` follows it. An unquoted `KEY` is left out, because every row
+/// has its key.
+fn fields_where(tokens: &mut Tokens<'_>) -> Result<Option<Vec<Bytes>>, Failure> {
+    let column: Rule<_> = |tokens| if tokens.keyword("KEY")? { Ok(None) } else { field(tokens).map(Some) };
+    let mut ahead = tokens.clone();
+    let Ok(columns) = list(&mut ahead, "fields", column) else { return Ok(None) };
+    if ahead.is_at("WHERE") != Ok(true) || is_lone_keyword(tokens, columns.len())? {
+        return Ok(None);
     }
-    Ok(())
-}
-
-fn value(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
-    let max_len = tokens.limits().max_value_len;
-    let number = |token: &Token<'_>| match token {
-        Token::Word(word) if word.len() <= max_len && is_decimal(word) => Some(Bytes::copy_from_slice(word)),
-        _ => None,
-    };
-    match tokens.take("a number", number)? {
-        Some((number, _)) => Ok(number),
-        None => Ok(tokens.text("a value in single quotes", "value", max_len)?.0),
+    if columns.len() > MAX_SEARCH_FIELDS {
+        return Err(Failure::new(tokens.peek()?.1, format!("a search returns at most {MAX_SEARCH_FIELDS} fields")));
     }
+    *tokens = ahead;
+    Ok(Some(columns.into_iter().flatten().collect()))
 }
 
-/// Returns whether a word is a number such as `5` or `-0.25`. Leading zeros are excluded, because SQL would drop them
-/// and a string would keep them.
-fn is_decimal(word: &[u8]) -> bool {
-    let is_digits = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
-    let mut parts = word.strip_prefix(b"-").unwrap_or(word).splitn(2, |byte| *byte == b'.');
-    parts.next().is_some_and(|whole| is_digits(whole) && (whole == b"0" || !whole.starts_with(b"0")))
-        && parts.all(is_digits)
+/// Returns whether the next list, of `len` fields, is only a keyword that may stand in its place.
+fn is_lone_keyword(tokens: &mut Tokens<'_>, len: usize) -> Result<bool, Failure> {
+    Ok(len == 1 && (tokens.is_at("STALE")? || tokens.is_at("WHERE")?))
 }

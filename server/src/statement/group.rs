@@ -38,6 +38,12 @@ pub enum GroupProblem {
     /// An order by size, in a transaction.
     #[error("ORDER BY SIZE is not allowed between BEGIN and COMMIT, where it would hold up all writes")]
     SizeOrder,
+    /// A search, in a transaction.
+    #[error(
+        "a search by fields is not allowed between BEGIN and COMMIT, where it would hold up all writes; search first, \
+         then name the keys and use IF REVISION"
+    )]
+    Search,
 }
 
 /// An open transaction.
@@ -96,6 +102,7 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
                 grouped.push(Statement::Rollback);
                 None
             }
+            (Some(_), Statement::Search { .. }) => return refuse(GroupProblem::Search),
             (Some(_), _) => return refuse(GroupProblem::NotACommand),
         };
     }

@@ -1,6 +1,6 @@
 //! Prints statements as text that parses back to the same statement.
 
-use super::{Literal, ShowTopic, Statement};
+use super::{FieldCondition, Literal, Operand, Predicate, Search, SearchOutput, ShowTopic, Statement};
 use bytes::Bytes;
 use skink_engine::command::{
     Action, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, RangeQuery,
@@ -18,6 +18,7 @@ impl Statement {
             Statement::Command { command, is_stale: true, .. } => {
                 format!("READ STALE{}", command_text(command)?.strip_prefix("READ")?)
             }
+            Statement::Search { search, is_stale } => search_text(search, *is_stale)?,
             Statement::Begin => "BEGIN".to_string(),
             Statement::Commit => "COMMIT".to_string(),
             Statement::Rollback => "ROLLBACK".to_string(),
@@ -71,6 +72,29 @@ fn command_text(command: &Command) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+fn search_text(search: &Search, is_stale: bool) -> Option<String> {
+    let read = if is_stale { "READ STALE" } else { "READ" };
+    let start = match &search.output {
+        SearchOutput::Count => "COUNT".to_string(),
+        SearchOutput::Records => read.to_string(),
+        SearchOutput::Fields(fields) if fields.is_empty() => format!("{read} KEY"),
+        SearchOutput::Fields(fields) => format!("{read} {}", list(fields)),
+    };
+    let all = Vec::from_iter(conditions(&search.keys).into_iter().chain(search.conditions.iter().map(field_condition)));
+    (!all.is_empty()).then(|| format!("{start} WHERE {}{}", all.join(" AND "), order_and_limit(&search.keys)))
+}
+
+fn field_condition(condition: &FieldCondition) -> String {
+    let predicate = match &condition.predicate {
+        Predicate::Compare(operator, Operand::Text(text)) => format!("{} {}", operator.symbol(), Literal(text)),
+        Predicate::Compare(operator, Operand::Number(text)) => format!("{} {}", operator.symbol(), text.escape_ascii()),
+        Predicate::Like(pattern) => format!("LIKE {}", Literal(pattern)),
+        Predicate::IsNull => "IS NULL".to_string(),
+        Predicate::IsNotNull => "IS NOT NULL".to_string(),
+    };
+    format!("{} {predicate}", Literal(&condition.field))
 }
 
 fn put_text(put: &Put) -> Option<String> {
@@ -145,9 +169,13 @@ fn condition_text(condition: Option<&Condition>) -> Option<String> {
 
 /// Formats a query's conditions, order and limit.
 fn selection(query: &RangeQuery) -> Option<String> {
+    Some(conditions(query)? + &order_and_limit(query))
+}
+
+fn order_and_limit(query: &RangeQuery) -> String {
     let order = if query.order == Order::Descending { " ORDER BY KEY DESC" } else { "" };
     let limit = if query.limit == u32::MAX { String::new() } else { format!(" LIMIT {}", query.limit) };
-    Some(format!("{}{order}{limit}", conditions(query)?))
+    format!("{order}{limit}")
 }
 
 /// Formats the `WHERE` conditions of a query. Returns `None` if no condition expresses it, as for all keys.

@@ -27,7 +27,7 @@ pub(super) enum Token<'a> {
     Text(Bytes),
     /// Text in double quotes, which is not valid in this language.
     DoubleQuoted(&'a [u8]),
-    /// Commas, comparisons, semicolons.
+    /// Commas, comparisons, semicolons. `<>` is read as `!=`.
     Symbol(&'static str),
     /// A byte that starts no token.
     Stray(u8),
@@ -241,6 +241,7 @@ fn token<'a>(input: &mut Input<'a>) -> Result<Token<'a>, Failure> {
         [byte, ..] if is_word_byte(*byte) => word(input),
         [b'-', digit, ..] if digit.is_ascii_digit() => word(input),
         _ => alt((
+            alt(("!=", "<>")).value(Token::Symbol("!=")),
             alt((symbol("<="), symbol("<"), symbol(">="), symbol(">"))),
             alt((symbol("="), symbol(","), symbol(";"))),
             any.map(Token::Stray),

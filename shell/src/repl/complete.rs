@@ -51,11 +51,17 @@ fn matching(typed: &Token<'_>, words: impl IntoIterator<Item = &'static str>) ->
 
 fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Option<Vec<String>> {
     let previous = unit.last()?;
-    let follows_key = unit.iter().rev().nth(1).is_some_and(|token| token.is_any(&["KEY", "<", ">"]));
+    // What a comparison starts with: `KEY` or a field.
+    let subject = match unit {
+        [.., subject, between, _, and] if between.is_any(&["BETWEEN"]) && and.is_any(&["AND"]) => Some(subject),
+        [before @ .., last] if last.is_any(&["=", "<", ">", "BETWEEN"]) => {
+            before.iter().rfind(|token| token.kind != Kind::Symbol)
+        }
+        _ => None,
+    };
     let takes_key = previous.is_any(&["CREATE", "READ", "STALE", "UPDATE", "UPSERT", "DELETE", "INCREMENT"])
-        || previous.is_any(&[",", "<", ">", "BETWEEN", "FROM"])
-        || previous.is_any(&["="]) && follows_key
-        || previous.is_any(&["AND"]) && typed.kind == Kind::OpenText;
+        || previous.is_any(&[",", "FROM"])
+        || subject.is_some_and(|subject| subject.is_any(&["KEY"]));
     // Only fields and values follow `SET`.
     let takes_key = takes_key && (previous.is_any(&["FROM"]) || !unit.iter().any(|token| token.is_any(&["SET"])));
     Some(match typed.kind {
@@ -68,6 +74,7 @@ fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> O
         _ if previous.is_any(&["HOT"]) => matching(typed, ["COMMANDS", "KEYS"]),
         _ if previous.is_any(&["COMMANDS", "KEYS"]) => matching(typed, ["FOR", "LIMIT"]),
         _ if previous.is_any(&["EXPLAIN"]) => matching(typed, STATEMENT_KEYWORDS),
+        _ if previous.is_any(&["IS"]) => matching(typed, ["NOT", "NULL"]),
         _ if previous.is_any(&["WHERE"]) => matching(typed, ["KEY"]),
         _ if matches!(unit, [.., order, _] if order.is_any(&["ORDER"])) => matching(typed, ["KEY", "SIZE"]),
         _ if typed.text.is_empty() => return None,
@@ -167,11 +174,17 @@ mod tests {
             ("DELETE age fr", "from"),
             ("UPDATE 'k' SE", "SET"),
             ("READ ORDER BY ", "KEY SIZE"),
+            ("READ a WHERE KEY BETWEEN 'a' AND 'us", "'user:1' 'user:2'"),
+            ("READ name, age wh", "where"),
+            ("COUNT WHERE age IS ", "NOT NULL"),
             ("GET none", ""),
         ] {
             assert_eq!(candidates(text).as_deref(), Some(expected), "{text}");
         }
         assert_eq!(candidates("UPDATE 'k' SET a = 1, 'us"), None);
+        for condition in ["a >= 'us", "a<>'us", "a BETWEEN 'us", "a BETWEEN 'a' AND 'us", "KEY > 'a' AND 'us"] {
+            assert_eq!(candidates(&format!("READ WHERE {condition}")), None, "{condition}");
+        }
         for text in ["", "SET k us", "MSET a us", "UPSERT 'a' = 'us", "-- re", "READ 'a'", "UPSERT 'a' = 1 EXPIRE 1s"] {
             assert_eq!(candidates(text), None, "{text}");
         }

@@ -20,6 +20,8 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   INCREMENT 'visits' [BY -5];
   CREATE 'user:2' SET name = 'Ann', age = 30 [EXPIRE 60s];
   READ name, age FROM 'user:2';               shows fields of a hash, and its revision
+  READ name, age WHERE KEY LIKE 'user:%' AND age >= 30 [ORDER BY KEY DESC] [LIMIT 10];
+  COUNT WHERE age >= 30 AND name != 'Ann';    scans hashes; also BETWEEN, LIKE and IS [NOT] NULL
   UPDATE 'user:2' SET age = 31 [EXPIRE 60s | EXPIRE NEVER] [IF REVISION = 42];
   UPSERT 'user:2' SET age = 31;               creates the hash or sets its fields
   DELETE age FROM 'user:2' [IF REVISION = 42];

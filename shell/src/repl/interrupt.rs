@@ -4,8 +4,10 @@
 //! their own, which the shell can stop waiting for.
 
 use super::ShellError;
+use super::mistakes::parse_all;
 use crate::client::{Client, Reply, Timeouts};
 use skink_server::redis::{Flags, table};
+use skink_server::statement::Statement;
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,6 +83,16 @@ pub fn cancellable<T: Send + 'static>(
     }
 }
 
+/// Returns whether a request is a blocking command, a search, or the next page of a cursor, which may be a search's.
+fn may_take_any_time(arguments: &[&[u8]]) -> bool {
+    match (arguments.first().and_then(|name| table::lookup(name)), arguments.last()) {
+        (Some(command), Some(text)) if command.name == "statement" => {
+            text.eq_ignore_ascii_case(b"NEXT") || matches!(parse_all(text).as_deref(), Ok([Statement::Search { .. }]))
+        }
+        (command, _) => command.is_some_and(|command| command.flags.has(Flags::BLOCKING)),
+    }
+}
+
 /// Sends a request, and returns the client too if it is answered.
 pub fn send(
     mut client: Client,
@@ -88,7 +100,7 @@ pub fn send(
     interrupt: Option<&Interrupt>,
 ) -> Result<(Reply, Client), ShellError> {
     let mut timeouts = Timeouts::default();
-    if arguments.first().and_then(|name| table::lookup(name)).is_some_and(|it| it.flags.has(Flags::BLOCKING)) {
+    if may_take_any_time(arguments) {
         timeouts.silence = Duration::MAX;
     }
     client.set_timeouts(timeouts)?;
@@ -102,4 +114,16 @@ pub fn send(
         }
     };
     Ok((reply?, client))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_take_any_time;
+
+    #[test]
+    fn only_blocking_commands_and_searches_have_no_timeout() {
+        let check = |request: &str| may_take_any_time(&Vec::from_iter(request.split('|').map(str::as_bytes)));
+        assert!(["BLPOP|a|0", "STATEMENT|ROWS|COUNT WHERE a = 1;", "statement|next"].into_iter().all(check));
+        assert!(!["GET|NEXT", "STATEMENT|ROWS|COUNT WHERE KEY = 'a'", "STATEMENT"].into_iter().any(check));
+    }
 }

@@ -8,7 +8,7 @@ use skink_server::resp::split_inline;
 use skink_server::statement::{Limits, Statement, StatementError, is_printable, parse_script};
 
 const READ_HINT: &str = "there are no tables; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%'; fields with \
-    READ field FROM 'key'; and switch databases with .use N";
+    READ field FROM 'key'; or READ field WHERE field > 1; and switch databases with .use N";
 const USE_HINT: &str =
     "the databases are numbered 0 to 15; .use N switches to one, and INFO keyspace counts their keys";
 

@@ -14,7 +14,7 @@ mod view;
 pub use cell::Cell;
 pub use printer::Printer;
 pub use redis::{reply_json, reply_of_command};
-pub use view::{Grid, View, page_of_records, views};
+pub use view::{Grid, View, page_of_range, views};
 
 /// The output format for the results of statements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -213,7 +213,7 @@ impl Session {
         if let Reply::Error(error) = &reply {
             if GenericError::of(error) == Some(GenericError::ResultTooLarge) {
                 let printer = self.printer();
-                cursor::stream(&mut self.connection, text, printer, out)?;
+                cursor::stream(&mut self.connection, text, parsed.iter().flatten().next(), printer, out)?;
                 return self.print(Vec::from_iter(warning), origin, out);
             }
             return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
@@ -386,7 +386,7 @@ fn is_watchable(words: &Arguments, line: &[u8]) -> bool {
 fn is_read(statement: &Statement) -> bool {
     match statement {
         Statement::Command { command, .. } => command.is_read_only(),
-        other => matches!(other, Statement::Show(_) | Statement::Explain(_)),
+        other => matches!(other, Statement::Search { .. } | Statement::Show(_) | Statement::Explain(_)),
     }
 }
 

@@ -7,9 +7,9 @@ use skink_server::redis::table;
 use skink_server::statement::ShowTopic;
 
 /// Keywords that appear inside statements, other than the topics of `SHOW`.
-pub const INNER_KEYWORDS: [&str; 22] = [
-    "AND", "ASC", "BETWEEN", "BY", "DESC", "EXPIRE", "FROM", "HOLD", "IF", "KEY", "LIKE", "LIMIT", "NEVER", "ORDER",
-    "RELEASE", "REVISION", "SET", "SIZE", "STALE", "TO", "VALUE", "WHERE",
+pub const INNER_KEYWORDS: [&str; 25] = [
+    "AND", "ASC", "BETWEEN", "BY", "DESC", "EXPIRE", "FROM", "HOLD", "IF", "IS", "KEY", "LIKE", "LIMIT", "NEVER",
+    "NOT", "NULL", "ORDER", "RELEASE", "REVISION", "SET", "SIZE", "STALE", "TO", "VALUE", "WHERE",
 ];
 
 /// The kind of unit that a token belongs to.
@@ -118,8 +118,8 @@ fn next_token(text: &str, language: Language) -> (usize, Kind) {
         [b'/', b'*', ..] => (block_comment_len(text.as_bytes()), Kind::Comment),
         [b'\'', ..] | [b'x' | b'X', b'\'', ..] if is_statement => statement_string(text),
         [quote @ (b'\'' | b'"'), ..] if !is_statement => command_string(text.as_bytes(), *quote),
-        [b'=' | b',' | b'<' | b'>', ..] if is_statement => (1, Kind::Symbol),
-        _ => (until(&|it| it.is_ascii_whitespace() || it == ';' || is_statement && "=,<>'".contains(it)), Kind::Word),
+        [b'=' | b',' | b'<' | b'>' | b'!', ..] if is_statement => (1, Kind::Symbol),
+        _ => (until(&|it| it.is_ascii_whitespace() || it == ';' || is_statement && "=,<>!'".contains(it)), Kind::Word),
     }
 }
 

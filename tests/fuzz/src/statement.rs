@@ -36,6 +36,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "READ STALE name, 'a b' FROM 'k'; READ stale FROM 'k'; DELETE where, from FROM 'k' IF REVISION = 42;",
         "READ 'k' DESC LIMIT 10; READ 'k' LIMIT 0 ASC;",
         "READ ORDER BY SIZE DESC LIMIT 10; READ WHERE KEY > 'a' ORDER BY SIZE LIMIT 1;",
+        "READ name, 'a b' WHERE KEY LIKE 'user:%' AND age >= 30 AND name <> 'x' ORDER BY KEY DESC LIMIT 10;",
+        "COUNT WHERE from BETWEEN -1.5 AND 'z' AND a IS NOT NULL; READ STALE KEY WHERE a LIKE '%' AND b IS NULL;",
         "BEGIN; INCREMENT 'n' BY -5; COMMIT;",
         "BEGIN; READ 'n'; ROLLBACK; EXPLAIN READ 'k';",
         "SHOW STATUS; CHECKPOINT; BACKUP TO '/tmp/x';",

@@ -5,6 +5,7 @@ use skink_tests::cluster::{REPLICAS, wait_until};
 use skink_tests::wire::{pipeline, request};
 use skink_tests::{Cluster, Watchdog, Wire};
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 fn wires(cluster: &Cluster) -> Vec<Wire> {
     REPLICAS.iter().map(|replica| cluster.wire(*replica)).collect()
@@ -275,6 +276,37 @@ fn range_read_never_sees_partial_command() {
             let reply = String::from_utf8(reader.call(&[b"STATEMENT", b"READ WHERE KEY LIKE 'k%'"])).unwrap();
             let values: Vec<&str> = reply.lines().filter(|line| line.starts_with("round:")).collect();
             assert!(values.len() == 100 && values.iter().all(|value| *value == values[0]), "{values:?}");
+        }
+    });
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "slow: takes several seconds"]
+fn search_at_follower_sees_one_current_state() {
+    let _watchdog = Watchdog::minutes(5, "search_at_follower_sees_one_current_state");
+    let cluster = Cluster::start(&[SMALL, &["--workers", "2"]].concat());
+    let leader = cluster.leader();
+    let (mut writer, mut reader) = (cluster.wire(leader), cluster.server(leader % 3 + 1).connect());
+    // Each round moves the only token to another hash.
+    let mut commit = move |round: u32| {
+        let update = |key| format!("UPSERT '{key}' SET round = {round}, token = {};", u8::from(key == round * 7 % 20));
+        let text = format!("BEGIN; {} COMMIT", Vec::from_iter((0..20).map(update)).concat());
+        assert!(writer.call(&[b"STATEMENT", text.as_bytes()]).starts_with(b"*20"));
+    };
+    commit(0);
+    let acknowledged = AtomicU32::new(0);
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            for round in 1..200 {
+                commit(round);
+                acknowledged.store(round, Ordering::SeqCst);
+            }
+        });
+        while !writing.is_finished() {
+            let text = format!("READ round WHERE token = 1 AND round >= {}", acknowledged.load(Ordering::SeqCst));
+            let rows: Vec<(u32, (u32,))> = redis::cmd("STATEMENT").arg(&text).query(&mut reader).unwrap();
+            assert!(matches!(rows[..], [(key, (round,))] if key == round * 7 % 20), "{text}: {rows:?}");
         }
     });
     cluster.finish();

@@ -18,6 +18,8 @@ mod keys;
 #[cfg(feature = "second-tier")]
 mod order;
 #[cfg(feature = "second-tier")]
+mod search;
+#[cfg(feature = "second-tier")]
 mod values;
 
 use redis::{Connection, Value};

@@ -4,12 +4,14 @@
 //! number, and end when their client stops reading.
 
 use super::lease::{Absent, Lease};
+use crate::auth::needs::Needs;
 use crate::connection::ThreadContext;
+use crate::connection::data::search::{self, PageLimits, Scan, Stop};
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::operation::{self, Operation, OperationResult, run_blocking};
-use crate::proxy::uses_local_clock;
 use crate::redis::{ExportRequest, Shape};
 use crate::resp::Frame;
+use crate::statement::Search;
 use bytes::Bytes;
 use skink_engine::command::{
     Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, StringCommand, View, Walk,
@@ -17,6 +19,7 @@ use skink_engine::command::{
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, Space, ValueType};
+use skink_replication::types::metrics::Stopwatch;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -36,6 +39,8 @@ pub(crate) enum Selection {
     Everything,
     /// The result of a `READ WHERE`, whose limit is not capped.
     Cursor { database: Space, query: RangeQuery, is_stale: bool },
+    /// The rows of a search.
+    Search { search: Box<Search>, is_stale: bool },
 }
 
 /// The state that an export reads.
@@ -49,13 +54,15 @@ pub(crate) struct Snapshot {
     database: Option<Space>,
     /// The last key returned.
     position: Option<Bytes>,
+    /// The progress of a cursor that reads a search.
+    scan: Option<Scan>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Snapshot {
-    /// Returns the keys that the export reads.
-    pub(crate) fn query(&self) -> &RangeQuery {
-        &self.query
+    /// Returns the needs of `STATEMENT NEXT`.
+    pub(crate) fn cursor_needs(&self) -> Needs<'_> {
+        self.scan.as_ref().map_or_else(|| Needs::of_cursor(&self.query), |scan| Needs::of_search(scan.search()))
     }
 
     /// Evaluates a read-only command.
@@ -70,8 +77,8 @@ impl Snapshot {
         Reply::Array(parts.map(|number| Reply::Bytes(number.to_string().into())).into())
     }
 
-    /// Answers `STATEMENT NEXT`.
-    pub(crate) fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
+    /// Answers `STATEMENT NEXT`, unless the cursor reads a search.
+    fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
         if let Err(error) = self.cut.store().check_active() {
             return Ok((Reply::Failed(error), Shape::Plain));
         }
@@ -178,7 +185,7 @@ pub(crate) fn begin(
     lease.close();
     let (permits, name) = match selection {
         Selection::Everything => (&context.server.exports, "exports"),
-        Selection::Cursor { .. } => (&context.server.cursors, "cursors"),
+        Selection::Cursor { .. } | Selection::Search { .. } => (&context.server.cursors, "cursors"),
     };
     match Arc::clone(permits).try_acquire_owned() {
         Ok(permit) => pipeline.start(pin(Rc::clone(context), selection, permit)),
@@ -189,20 +196,21 @@ pub(crate) fn begin(
 /// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key counts.
 fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
     Box::pin(async move {
-        let replica = &context.server.replica;
-        let (query, is_stale, database) = match selection {
-            Selection::Everything => (RangeQuery::new(Range::all(), u32::MAX), false, None),
-            Selection::Cursor { database, query, is_stale } => (query, is_stale, Some(database)),
+        let (query, is_stale, database, scan) = match selection {
+            Selection::Everything => (RangeQuery::new(Range::all(), u32::MAX), false, None, None),
+            Selection::Cursor { database, query, is_stale } => (query, is_stale, Some(database), None),
+            Selection::Search { search, is_stale } => {
+                let limits = PageLimits { rows: PAGE_ROWS as usize, bytes: PAGE_BYTES };
+                (search.keys.clone(), is_stale, Some(search.database), Some(Scan::new(*search, limits)))
+            }
         };
-        let is_log_blocked = uses_local_clock(replica, is_stale);
-        // Otherwise the cut would include keys that have expired.
-        if !is_log_blocked && let Err(refusal) = context.proxy.advance_time().await {
-            return OperationResult::Refused(refusal);
-        }
-        let cut = match operation::pin(Arc::clone(replica), is_stale).await {
-            Ok(Ok(cut)) => cut,
-            Ok(Err(refusal)) => return OperationResult::Refused(refusal),
-            Err(_) => return OperationResult::Close,
+        let pinned = async {
+            let clock = operation::settle_time(&context, is_stale).await?;
+            operation::pin_with_time(&context.server.replica, is_stale, clock).await
+        };
+        let (cut, now_ms) = match pinned.await {
+            Ok(pinned) => pinned,
+            Err(failure) => return failure,
         };
         // A cursor is a data request, and an export is administration.
         if database.is_some()
@@ -210,20 +218,57 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
         {
             return OperationResult::LocalRead(Ok(Reply::Failed(error)), Shape::Plain);
         }
-        let now_ms = if is_log_blocked { replica.read_time().now_ms.max(cut.time_ms()) } else { cut.time_ms() };
         let reply = match database {
             Some(_) => Reply::Status("OK"),
             None => {
                 Reply::Array(Space::databases().map(|space| Reply::Integer(cut.key_count_in(space) as i64)).collect())
             }
         };
-        let snapshot = Box::new(Snapshot { cut, now_ms, query, database, position: None, _permit: permit });
+        let snapshot = Box::new(Snapshot { cut, now_ms, query, database, position: None, scan, _permit: permit });
         OperationResult::Exported(snapshot, reply, Shape::Plain)
     })
 }
 
+/// Handles `STATEMENT NEXT`.
+pub(crate) fn next_page(lease: &mut Lease<Snapshot>, context: &Rc<ThreadContext>, pipeline: &mut Pipeline) {
+    if lease.get().is_none_or(|snapshot| snapshot.scan.is_none()) {
+        return read(lease, context, pipeline, Snapshot::cursor_page);
+    }
+    let (mut lease, context, stopwatch) = (std::mem::take(lease), Rc::clone(context), pipeline.calls_mut().stopwatch());
+    let page = async move { search_page(&mut lease, &context, &stopwatch).await.unwrap_or_else(|failure| failure) };
+    pipeline.start_search(Box::pin(page), 0);
+}
+
+/// Advances a search until its page is full or it has ended. An error or an empty page ends the cursor.
+async fn search_page(
+    lease: &mut Lease<Snapshot>,
+    context: &ThreadContext,
+    stopwatch: &Stopwatch,
+) -> Result<OperationResult, OperationResult> {
+    let advance = |it: &mut Snapshot| it.scan.as_mut().map_or(Stop::Finished, |scan| scan.advance(&it.cut, it.now_ms));
+    loop {
+        let permit = search::slice_permit(context).await;
+        let snapshot = lease.take().map_err(|_| OperationResult::Frame(Frame::error(NOT_OPEN)))?;
+        let (mut snapshot, stop) = search::run_slice(snapshot, permit, stopwatch, advance).await?;
+        if let (Stop::PageFull | Stop::Finished, Some(scan)) = (&stop, &mut snapshot.scan)
+            && scan.has_rows()
+        {
+            let (reply, shape) = scan.take_reply(true);
+            return Ok(OperationResult::Exported(snapshot, reply, shape));
+        }
+        // The lease releases the cut on another thread.
+        lease.keep(snapshot);
+        let reply = match stop {
+            Stop::Paused => continue,
+            Stop::PageFull | Stop::Finished => Ok(Reply::Array(Vec::new())),
+            Stop::Failed(error) => error,
+        };
+        return Ok(OperationResult::LocalRead(reply, Shape::Plain));
+    }
+}
+
 /// Reads from the snapshot on a blocking thread. A fault ends the export, and an empty page ends a cursor.
-pub(crate) fn read(
+fn read(
     lease: &mut Lease<Snapshot>,
     context: &ThreadContext,
     pipeline: &mut Pipeline,

@@ -13,6 +13,7 @@
 
 use super::flush;
 use super::scripts::{self, ScriptCalls};
+use super::search;
 use super::watch::{self, Watches};
 use crate::activity::clients::Client;
 use crate::connection::ThreadContext;
@@ -25,6 +26,7 @@ use crate::proxy::errors::{check_clock, refusal_text};
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape};
 use crate::script::call::{Body, Step};
+use crate::statement::Search;
 use skink_engine::command::{
     Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition, StringCommand,
 };
@@ -91,6 +93,16 @@ impl Router<'_> {
         }
         self.pipeline.set_fallback(Some(steps));
         self.write(command, shape, None);
+    }
+
+    /// Starts a search. The queue must be empty.
+    pub(crate) fn search(&mut self, search: Search, rows: bool) {
+        self.pipeline.calls_mut().note_access(Access::Read);
+        if !self.redirects(self.may_read_stale()) {
+            let (is_stale, stopwatch) = (self.reads_stale(), self.pipeline.calls_mut().stopwatch());
+            let bytes = search.size();
+            self.pipeline.start_search(search::in_one_reply(self.context, search, rows, is_stale, stopwatch), bytes);
+        }
     }
 
     /// Queues a script call. No command on keys may be unanswered.
@@ -252,9 +264,7 @@ impl Router<'_> {
         let guard = self.watches.absence_guard(&command);
         // `EXEC` has already cleared the watched keys.
         let has_preconditions = !command.preconditions().is_empty();
-        // A removed replica never catches up, so it reports its removal instead of serving stale reads.
-        let is_removed = || replica.statistics().is_removed.load(Ordering::Relaxed);
-        let is_stale = self.may_read_stale() && !has_preconditions && !is_removed();
+        let is_stale = !has_preconditions && self.reads_stale();
         if guard.is_none() && !needs_pin {
             return self.read_keys(command, shape, is_stale);
         }
@@ -301,6 +311,11 @@ impl Router<'_> {
     /// backwards, so `EXEC` could validate a read that is older than the watched revision.
     pub(crate) fn may_read_stale(&self) -> bool {
         self.wants_stale && self.watches.is_empty() && self.context.server.replica.has_all_segments()
+    }
+
+    /// Like [`Router::may_read_stale`], but a removed replica reports its removal instead, because it never catches up.
+    fn reads_stale(&self) -> bool {
+        self.may_read_stale() && !self.context.server.replica.statistics().is_removed.load(Ordering::Relaxed)
     }
 
     fn defer(&mut self, command: Command, shape: Shape) {

@@ -21,6 +21,9 @@ use skink_engine::key::{Space, ValueType};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
+/// The first line of `EXPLAIN` for a search.
+const SEARCH_PLAN: &str = "search: no index; examines each hash that the conditions on KEY allow, up to any LIMIT";
+
 /// The statements of a request that have not started yet. They start one by one like separate requests, so that unread
 /// replies apply backpressure.
 #[derive(Default)]
@@ -72,9 +75,11 @@ pub(crate) fn parse(
     statements.iter_mut().for_each(|statement| set_database(statement, database));
     let error = if !watches.is_empty() && statements.iter().any(is_writing_transaction) {
         "ERR WATCH applies to EXEC, not to COMMIT; nothing was executed; use IF REVISION, or UNWATCH"
+    } else if !watches.is_empty() && statements.iter().any(is_search) {
+        "ERR a search by fields is not allowed during a WATCH; send UNWATCH first"
     } else if statements.len() == 1 {
         return Ok(statements);
-    } else if !statements.iter().all(|statement| matches!(statement, Statement::Command { .. })) {
+    } else if !statements.iter().all(|it| matches!(it, Statement::Command { .. } | Statement::Search { .. })) {
         "ERR a multi-statement request may only contain statements on keys"
     } else if statements.iter().any(is_over_ranges) {
         "ERR DELETE WHERE, READ WHERE and COUNT must be sent in a separate request"
@@ -103,12 +108,18 @@ pub(crate) fn execute(mut router: Router<'_>, address: Option<IpAddr>, statement
             router.wants_stale |= is_stale;
             router.execute(command, shape);
         }
+        Statement::Search { search, is_stale } => {
+            router.wants_stale |= is_stale;
+            router.search(*search, rows);
+        }
         Statement::Explain(inner) => {
-            let Statement::Command { command, is_stale, .. } = *inner else {
-                return router.pipeline.error("ERR only statements on keys can be explained");
+            let (command, is_stale, mut lines) = match *inner {
+                Statement::Command { command, is_stale, .. } => (command, is_stale, Vec::new()),
+                Statement::Search { search, is_stale } => (search.range_command(), is_stale, vec![SEARCH_PLAN.into()]),
+                _ => return router.pipeline.error("ERR only statements on keys can be explained"),
             };
             router.wants_stale |= is_stale;
-            let lines = info::explain(server, &command, router.may_read_stale());
+            lines.extend(info::explain(server, &command, router.may_read_stale()));
             router.pipeline.reply(|writer| write_strings(writer, &lines));
         }
         Statement::Show(ShowTopic::History { limit }) => {
@@ -152,7 +163,11 @@ pub(crate) fn estimate_bytes(statements: &[Statement]) -> usize {
 }
 
 fn is_over_ranges(statement: &Statement) -> bool {
-    matches!(statement, Statement::Command { command, .. } if command.is_over_ranges())
+    is_search(statement) || matches!(statement, Statement::Command { command, .. } if command.is_over_ranges())
+}
+
+fn is_search(statement: &Statement) -> bool {
+    matches!(statement, Statement::Search { .. })
 }
 
 fn is_writing_transaction(statement: &Statement) -> bool {
@@ -197,6 +212,7 @@ fn set_database(statement: &mut Statement, database: Space) {
             transaction.commands.iter_mut().for_each(|command| command.database = database);
         }
         Statement::Command { command, .. } => command.database = database,
+        Statement::Search { search, .. } => search.database = database,
         _ => {}
     }
 }

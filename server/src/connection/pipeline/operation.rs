@@ -284,6 +284,40 @@ pub(crate) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<
     }
 }
 
+/// What decides expiry on a cut that is read more than once.
+#[derive(Clone, Copy)]
+pub(crate) enum ExpiryClock {
+    /// The ordered time of the cut.
+    Ordered,
+    /// See [`uses_local_clock`].
+    Local,
+}
+
+/// Advances the ordered time if it decides expiry, so that a later cut includes no keys that have expired. The error is
+/// the reply.
+pub(crate) async fn settle_time(context: &ThreadContext, is_stale: bool) -> Result<ExpiryClock, OperationResult> {
+    if uses_local_clock(&context.server.replica, is_stale) {
+        return Ok(ExpiryClock::Local);
+    }
+    context.proxy.advance_time().await.map(|()| ExpiryClock::Ordered).map_err(OperationResult::Refused)
+}
+
+/// Like [`pin`], after [`settle_time`]. Also returns the time at which to evaluate expiry, in milliseconds since the
+/// Unix epoch. The error is the reply.
+pub(crate) async fn pin_with_time(
+    replica: &Arc<Replica>,
+    is_stale: bool,
+    clock: ExpiryClock,
+) -> Result<(PinnedCut, u64), OperationResult> {
+    let pinned = pin(Arc::clone(replica), is_stale).await.map_err(|_| OperationResult::Close)?;
+    let cut = pinned.map_err(OperationResult::Refused)?;
+    let now_ms = match clock {
+        ExpiryClock::Ordered => cut.time_ms(),
+        ExpiryClock::Local => replica.read_time().now_ms.max(cut.time_ms()),
+    };
+    Ok((cut, now_ms))
+}
+
 /// Reads keys through the replicated log, or from a pinned cut if the reply is too long for that.
 pub(crate) fn read_through_log(
     context: &Rc<ThreadContext>,

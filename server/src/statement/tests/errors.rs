@@ -184,6 +184,20 @@ fn mistakes_in_fields_and_orders_are_named() {
         ("READ ORDER BY KEY", "needs a condition"),
         ("DELETE WHERE KEY > '' ORDER BY SIZE LIMIT 1", "expected KEY, but found SIZE"),
         ("BEGIN; READ ORDER BY SIZE LIMIT 1; COMMIT", "hold up all writes"),
+        ("BEGIN; READ a WHERE KEY > ''; COMMIT", "use IF REVISION"),
+        ("READ WHERE a = 1 OR a = 2", "OR is not supported"),
+        ("COUNT WHERE KEY = 'a' or KEY = 'b'", "one statement for each alternative"),
+        ("COUNT WHERE a = b", "hint: strings are in single quotes: 'b'"),
+        ("COUNT WHERE a != NULL", "write IS NULL or IS NOT NULL"),
+        ("COUNT WHERE a IN (1)", "expected =, !=, <, <=, >, >=, BETWEEN, LIKE or IS, but found IN"),
+        ("READ a WHERE a > 1 ORDER BY a", "ordered only by KEY"),
+        ("READ WHERE a > 1 ORDER BY SIZE LIMIT 1", "ordered only by KEY"),
+        ("DELETE WHERE from = 'a'", "find the keys with READ KEY WHERE"),
+        ("DELETE WHERE KY", "did you mean KEY?"),
+        (&format!("COUNT WHERE {}a = 1", "a = 1 AND ".repeat(64)), "at most 64 conditions"),
+        (&format!("COUNT WHERE a LIKE '{}'", "_".repeat(257)), "at most 256 are allowed"),
+        (&format!("COUNT WHERE a = {}", "9".repeat(257)), "at most 256 characters"),
+        (&format!("READ {}a WHERE a = 1", "a, ".repeat(1024)), "at most 1024 fields"),
     ] {
         assert!(error(text).contains(expected), "{}", error(text));
     }

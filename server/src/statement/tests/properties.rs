@@ -1,7 +1,10 @@
 //! Property tests: parsing never panics, and printed statements parse back to the original.
 
 use super::one;
-use crate::statement::{Field, Limits, Literal, ShowTopic, Statement, StatementKind, group, parse, parse_script};
+use crate::statement::{
+    Field, FieldCondition, Limits, Literal, Operand, Operator, Predicate, Search, SearchOutput, ShowTopic, Statement,
+    StatementKind, group, parse, parse_script,
+};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
@@ -10,6 +13,7 @@ use skink_engine::command::{
     Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, Range, RangeQuery,
     RowCommand, RowOperation, StringCommand, Unmet,
 };
+use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use std::ffi::OsStr;
 use std::ops::Bound;
@@ -78,6 +82,30 @@ fn size_order() -> impl Strategy<Value = Statement> {
     statements.boxed()
 }
 
+fn search() -> impl Strategy<Value = Statement> {
+    let number = "-?(0|[1-9][0-9]{0,25})(\\.[0-9]{1,3})?".prop_map(|text| Operand::Number(text.into()));
+    let operand = prop_oneof![number, bytes().prop_map(Operand::Text)];
+    let predicate = prop_oneof![
+        4 => (select(Operator::ALL.to_vec()), operand).prop_map(|(operator, it)| Predicate::Compare(operator, it)),
+        1 => bytes().prop_map(Predicate::Like),
+        1 => select(vec![Predicate::IsNull, Predicate::IsNotNull]),
+    ];
+    let condition = (bytes(), predicate).prop_map(|(field, predicate)| FieldCondition { field, predicate }).boxed();
+    let output = prop_oneof![
+        select(vec![SearchOutput::Count, SearchOutput::Records]),
+        vec(bytes(), 0..3).prop_map(SearchOutput::Fields),
+    ];
+    let keys = prop_oneof![range_query(), Just(RangeQuery::new(Range::all(), u32::MAX))].boxed();
+    let parts = (keys, vec(condition, 1..4), output, any::<bool>());
+    let statements = parts.prop_map(|(keys, conditions, output, is_stale)| {
+        let is_count = output == SearchOutput::Count;
+        let keys = if is_count { RangeQuery { limit: u32::MAX, order: Order::Ascending, ..keys } } else { keys };
+        let search = Box::new(Search { database: Space::DEFAULT, keys, conditions, output });
+        Statement::Search { search, is_stale: is_stale && !is_count }
+    });
+    statements.boxed()
+}
+
 fn range_query() -> impl Strategy<Value = RangeQuery> {
     let bound =
         || prop_oneof![Just(Bound::Unbounded), bytes().prop_map(Bound::Included), bytes().prop_map(Bound::Excluded),];
@@ -139,6 +167,7 @@ fn statement() -> impl Strategy<Value = Statement> {
     prop_oneof![
         8 => command(),
         1 => size_order(),
+        3 => search(),
         1 => command().prop_map(stale_if_it_reads),
         1 => command().prop_map(|statement| Statement::Explain(Box::new(statement))),
         1 => select(ShowTopic::ALL.to_vec()).prop_map(Statement::Show),
@@ -184,6 +213,12 @@ const SOUP: &[&str] = &[
     "ORDER",
     "SIZE",
     "DESC",
+    "IS",
+    "NOT",
+    "NULL",
+    "OR",
+    "!=",
+    "<>",
     "'k'",
     "'v'",
     "''",
@@ -221,6 +256,21 @@ const SOUP: &[&str] = &[
 fn fields_may_be_named_like_keywords() {
     for name in SOUP.iter().map(|word| word.as_bytes()) {
         for form in ["READ # FROM 'k'", "READ #, # FROM 'k'", "DELETE # FROM 'k'", "UPDATE 'k' SET # = '1', # = '2'"] {
+            let parsed = one(form.replace('#', &Field(name).to_string()));
+            assert_eq!(parsed.to_text(), Some(form.replace('#', &Literal(name).to_string())));
+        }
+    }
+}
+
+#[test]
+fn fields_of_a_search_may_be_named_like_keywords() {
+    for name in SOUP.iter().filter(|word| **word != "KEY").map(|word| word.as_bytes()) {
+        let mut forms =
+            vec!["READ WHERE # = 1", "READ STALE WHERE # = 'a' AND # IS NULL", "READ #, # WHERE # > 1 LIMIT 1"];
+        if !matches!(name, b"STALE" | b"WHERE") {
+            forms.extend(["READ # WHERE KEY > ''", "READ STALE # WHERE KEY > ''"]);
+        }
+        for form in forms {
             let parsed = one(form.replace('#', &Field(name).to_string()));
             assert_eq!(parsed.to_text(), Some(form.replace('#', &Literal(name).to_string())));
         }

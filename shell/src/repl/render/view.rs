@@ -10,7 +10,7 @@ use crate::terminal::sanitize::sanitize;
 use bytes::Bytes;
 use skink_engine::command::{Action, Command, DatabaseCommand, Order, RowCommand, RowOperation};
 use skink_engine::key::ValueType;
-use skink_server::statement::{Field, Literal, Statement, StatementKind, read_command};
+use skink_server::statement::{Field, Literal, SearchOutput, Statement, StatementKind, read_command};
 
 /// The columns of a range. A read of named strings has the first four.
 const RECORD_COLUMNS: [&str; 6] = ["key", "value", "revision", "expires in", "type", "size"];
@@ -61,6 +61,10 @@ pub fn views(statements: &[Statement], reply: &Reply) -> Vec<View> {
             parts.flat_map(|((part, kind), reply)| views_of_command(part, kind, reply)).collect()
         }
         ([Statement::Command { command, kind, .. }], reply) => views_of_command(command, kind, reply),
+        ([Statement::Search { .. }], Reply::Integer(count)) => vec![Grid::one("count", Cell::Integer(*count))],
+        ([search @ Statement::Search { .. }], reply) if let Some(grid) = page_of_range(Some(search), reply) => {
+            vec![View::Grid(grid)]
+        }
         ([Statement::Show(_)], Reply::Array(rows)) if let Some(grid) = shown_grid(rows) => vec![View::Grid(grid)],
         ([Statement::Backup { .. } | Statement::Compact], Reply::Array(fields)) if fields.len().is_multiple_of(2) => {
             let pairs = fields.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
@@ -129,20 +133,27 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
 /// Shows the chosen fields of a hash as one row.
 fn fields_grid(fields: &[Bytes], reply: &Reply) -> Option<Grid> {
     let row = |record: &Record<'_>| {
-        let values = record.value.items()?.get(2)?.items().filter(|values| values.len() == fields.len())?;
-        Some(
-            values
-                .iter()
-                .map(cell)
-                .chain([Cell::Integer(record.revision), Cell::Expires(record.expires_at_ms)])
-                .collect(),
-        )
+        let version = [Cell::Integer(record.revision), Cell::Expires(record.expires_at_ms)];
+        Some(record.fields(fields.len())?.chain(version).collect())
     };
-    // In JSON, a second column of that name would hide the first.
-    let name = |field: &Bytes| if field == "revision" { Literal(field).to_string() } else { Field(field).to_string() };
     let mut grid = Grid::counted(&RECORD_COLUMNS[2..4], records(reply)?.iter().map(row).collect::<Option<_>>()?);
-    grid.columns.splice(..0, fields.iter().map(name));
+    grid.columns.splice(..0, fields.iter().map(|field| column_name(field, "revision")));
     Some(grid)
+}
+
+/// Shows the key and the chosen fields of each hash that a search has found.
+fn search_grid(fields: &[Bytes], reply: &Reply) -> Option<Grid> {
+    let row = |record: &Record<'_>| {
+        Some([Cell::Bytes(record.key.into())].into_iter().chain(record.fields(fields.len())?).collect())
+    };
+    let mut grid = Grid::counted(&["key"], records(reply)?.iter().map(row).collect::<Option<_>>()?);
+    grid.columns.extend(fields.iter().map(|field| column_name(field, "key")));
+    Some(grid)
+}
+
+/// Names the column of a field. It is quoted if the name is `taken`, because in JSON it would hide the other column.
+fn column_name(field: &[u8], taken: &str) -> String {
+    if field == taken.as_bytes() { Literal(field).to_string() } else { Field(field).to_string() }
 }
 
 fn sizes_grid(reply: &Reply) -> Option<Grid> {
@@ -151,8 +162,17 @@ fn sizes_grid(reply: &Reply) -> Option<Grid> {
     Some(Grid::counted(&columns, reply.items()?.iter().map(row).collect::<Option<_>>()?))
 }
 
-/// Converts the rows of a range to a table. Returns `None` for any other reply.
-pub fn page_of_records(reply: &Reply) -> Option<Grid> {
+/// Converts rows that `statement` has read from a range to a table. Returns `None` for any other reply.
+pub fn page_of_range(statement: Option<&Statement>, reply: &Reply) -> Option<Grid> {
+    match statement {
+        Some(Statement::Search { search, .. }) if let SearchOutput::Fields(fields) = &search.output => {
+            search_grid(fields, reply)
+        }
+        _ => page_of_records(reply),
+    }
+}
+
+fn page_of_records(reply: &Reply) -> Option<Grid> {
     let row = |record: &Record<'_>| {
         let (value, value_type, size) = match record.value {
             Reply::Bulk(bytes) => (cell(record.value), ValueType::String, bytes.len() as u64),
@@ -191,6 +211,11 @@ fn records(reply: &Reply) -> Option<Vec<Record<'_>>> {
 impl Record<'_> {
     fn cells(&self, value: Cell) -> Vec<Cell> {
         vec![Cell::Bytes(self.key.into()), value, Cell::Integer(self.revision), Cell::Expires(self.expires_at_ms)]
+    }
+
+    /// Returns the values of a hash's chosen fields, if there are `count` of them.
+    fn fields(&self, count: usize) -> Option<impl Iterator<Item = Cell>> {
+        Some(self.value.items()?.get(2)?.items().filter(|values| values.len() == count)?.iter().map(cell))
     }
 
     /// Shows the key's collection as a table, which starts with a column for the key if `names_key`.

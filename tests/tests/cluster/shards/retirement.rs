@@ -55,7 +55,7 @@ fn retired_server_refuses_every_data_request_until_the_split_is_cancelled() {
         wire.exchange(&format!("MULTI; PING; {queued}; EXEC"), &format!("+OK; +QUEUED; +QUEUED; {REFUSED}"));
     }
     wire.exchange("CLIENT STALE-READS ON; GET k; CLIENT STALE-READS OFF", &format!("+OK; {REFUSED}; +OK"));
-    for arguments in [&["READ 'k'"][..], &["COUNT"], &["CURSOR", "READ WHERE KEY > ''"]] {
+    for arguments in [&["READ 'k'"][..], &["COUNT"], &["COUNT WHERE f = 1"], &["CURSOR", "READ WHERE KEY > ''"]] {
         assert!(statement(&mut wire, arguments).starts_with(REFUSED), "{arguments:?}");
     }
 

@@ -167,6 +167,10 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (ReadAll, "scan get", "READ WHERE KEY >= 'KEY'"),
     (ReadAll, "scan get", "READ WHERE KEY LIKE '%:1'"),
     (ReadAll, "scan", "COUNT WHERE KEY < 'KEY'"),
+    (ReadRange, "scan hget", "READ f, g WHERE KEY LIKE 'KEY%'"),
+    (ReadRange, "scan hget", "EXPLAIN READ STALE WHERE KEY LIKE 'KEY%' AND f = 1"),
+    (ReadRange, "scan hget", "COUNT WHERE f > 1 AND KEY LIKE 'KEY%'"),
+    (ReadAll, "scan hget", "COUNT WHERE f IS NULL"),
     (ReadAll, "dbsize", "COUNT"),
     (Read, "set get", "UPSERT 'rw:2' = '1'; READ 'KEY'"),
     (Write, "multi exec get del", "BEGIN; READ 'rw:2'; DELETE 'KEY'; COMMIT"),
@@ -339,7 +343,7 @@ fn every_statement_obeys_the_rules() {
 fn cursors_and_range_deletions_obey_the_rules() {
     let _watchdog = Watchdog::minutes(10, "cursors_and_range_deletions_obey_the_rules");
     let folder = tempfile::tempdir().unwrap();
-    let server = start(folder.path(), USERS);
+    let server = start(folder.path(), &format!("{USERS}user fieldless on >fieldless ~* +@all -hget\n"));
     let mut admin = login(server.wire(), "admin");
     walk(&server, &mut admin, ReadRange, false, &["STATEMENT", "CURSOR", "READ WHERE KEY LIKE 'KEY%'"]);
     let mut limited = login(server.wire(), "limited");
@@ -349,6 +353,9 @@ fn cursors_and_range_deletions_obey_the_rules() {
     // Each page is checked against the current user.
     assert_eq!(admin.call(&[b"STATEMENT", b"CURSOR", b"READ WHERE KEY > ''"]), b"+OK\r\n");
     assert!(is_denied(&login(admin, "limited").say("STATEMENT NEXT")));
+    let mut admin = login(server.wire(), "admin");
+    assert_eq!(admin.call(&[b"STATEMENT", b"CURSOR", b"READ f WHERE KEY LIKE 'rw:%'"]), b"+OK\r\n");
+    assert!(is_denied(&login(admin, "fieldless").say("STATEMENT NEXT")));
 }
 
 #[test]

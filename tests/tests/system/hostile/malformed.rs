@@ -191,6 +191,8 @@ fn pathological_statements_are_handled() {
             ";".repeat(1_000_000) + "x",
             "READ ".repeat(1_000_000),
             "READ WHERE ".to_string() + &"KEY LIKE '%' AND ".repeat(100_000),
+            format!("COUNT WHERE {}a = 1", "a = 1 AND ".repeat(100_000)),
+            format!("COUNT WHERE a = {}", "9".repeat(1_000_000)),
             "--".repeat(1_000_000) + "\nx",
             "/*".repeat(500_000),
             format!("UPSERT 'k{}' = 'v'", "%".repeat(40_000)),

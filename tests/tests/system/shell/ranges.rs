@@ -41,3 +41,21 @@ fn large_range_streams_from_one_state() {
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(1) && error.contains(&format!("stopped after {rows} rows")), "{error}");
 }
+
+#[test]
+fn search_shows_a_column_for_each_field() {
+    let _watchdog = Watchdog::minutes(5, "search_shows_a_column_for_each_field");
+    let server = Server::start(&[]);
+    server.wire().exchange("HSET a name Ann age 30 key k; HSET b name Bob age 4", ":3; :2");
+    let run = |mode: &str, text: &str| done(&["--connect", server.address(), "-c", &format!(".mode {mode}\n{text}")]);
+    assert_eq!(run("csv", "READ name, town WHERE age > 3"), "key,name,town\na,Ann,\nb,Bob,\n");
+    assert_eq!(run("json", "READ key, 'key' WHERE age > 4"), "[{\"key\":\"a\",\"'key'\":\"k\"}]\n");
+    assert_eq!(run("list", "COUNT WHERE age != 4; READ age WHERE age < 0"), "count\n1\nkey|age\n");
+    assert!(run("list", "READ WHERE age = 4").contains("|type|size\nb|(2 fields)|"));
+
+    // This result does not fit in one reply.
+    let long = "v".repeat(1 << 20);
+    (0..5).for_each(|key| redis::cmd("HSET").arg(key).arg("f").arg(&long).exec(&mut server.connect()).unwrap());
+    let csv = run("csv", "READ f, f, f, f, f, f, f, f WHERE f IS NOT NULL");
+    assert!(csv.lines().map(|line| &line[..3]).eq(["key", "0,v", "1,v", "2,v", "3,v", "4,v"]));
+}

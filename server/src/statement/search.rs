@@ -1,0 +1,148 @@
+//! Searches: `READ` and `COUNT` of a range that name fields of its hashes. They are not commands of the log.
+
+use super::decimal::Decimal;
+use bytes::Bytes;
+use skink_engine::command::{Command, DatabaseCommand, Pattern, RangeQuery};
+use skink_engine::key::Space;
+use std::cmp::Ordering;
+
+/// A read of the hashes in a range whose fields meet some conditions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Search {
+    /// The database.
+    pub database: Space,
+    /// The keys to examine, and their order. The limit counts the hashes that are found, and is `u32::MAX` for all.
+    pub keys: RangeQuery,
+    /// The conditions that a hash must all meet.
+    pub conditions: Vec<FieldCondition>,
+    /// What to return.
+    pub output: SearchOutput,
+}
+
+impl Search {
+    /// Returns a command that reaches the same keys, and so waits for the same state.
+    pub(crate) fn range_command(&self) -> Command {
+        Command::new(self.database, DatabaseCommand::CountRange(self.keys.clone()))
+    }
+
+    /// Returns the approximate bytes that it takes in memory.
+    pub(crate) fn size(&self) -> usize {
+        let condition_len = |FieldCondition { field, predicate }: &FieldCondition| match predicate {
+            Predicate::Compare(_, Operand::Text(text) | Operand::Number(text)) | Predicate::Like(text) => {
+                field.len() + text.len()
+            }
+            Predicate::IsNull | Predicate::IsNotNull => field.len(),
+        };
+        let fields = if let SearchOutput::Fields(fields) = &self.output { &fields[..] } else { &[] };
+        let lens = self.conditions.iter().map(condition_len).chain(fields.iter().map(Bytes::len));
+        self.range_command().size() + lens.map(|len| len + size_of::<FieldCondition>()).sum::<usize>()
+    }
+}
+
+/// What a search returns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SearchOutput {
+    /// The number of hashes.
+    Count,
+    /// The same row for each hash as any other range read.
+    Records,
+    /// The key of each hash, and these fields. There are none for `READ KEY WHERE`.
+    Fields(Vec<Bytes>),
+}
+
+/// A condition on one field of a hash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FieldCondition {
+    /// The field's name.
+    pub field: Bytes,
+    /// What its value must satisfy.
+    pub predicate: Predicate,
+}
+
+/// A test of a field's value. A missing field satisfies only [`Predicate::IsNull`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Predicate {
+    /// A comparison, with the field on the left.
+    Compare(Operator, Operand),
+    /// `LIKE`, with its pattern.
+    Like(Bytes),
+    /// The field is missing.
+    IsNull,
+    /// The field exists.
+    IsNotNull,
+}
+
+impl Predicate {
+    /// Returns whether a field's value, or `None` for a missing field, satisfies the predicate.
+    pub(crate) fn accepts(&self, value: Option<&[u8]>) -> bool {
+        let Some(value) = value else { return *self == Predicate::IsNull };
+        match self {
+            Predicate::Compare(operator, Operand::Text(text)) => operator.accepts(value.cmp(text)),
+            Predicate::Compare(operator, Operand::Number(number)) => Decimal::parse(value)
+                .zip(Decimal::parse(number))
+                .is_some_and(|(value, number)| operator.accepts(value.compare(&number))),
+            Predicate::Like(pattern) => Pattern::Like(pattern.clone()).matches(value),
+            Predicate::IsNull => false,
+            Predicate::IsNotNull => true,
+        }
+    }
+}
+
+/// The right side of a comparison.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Operand {
+    /// A string, which is compared byte by byte.
+    Text(Bytes),
+    /// A decimal number as it was written. It is compared by value, and only with a field that is a number too.
+    Number(Bytes),
+}
+
+/// A comparison operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operator {
+    /// `=`.
+    Equal,
+    /// `!=` or `<>`.
+    NotEqual,
+    /// `<`.
+    Less,
+    /// `<=`.
+    LessOrEqual,
+    /// `>`.
+    Greater,
+    /// `>=`.
+    GreaterOrEqual,
+}
+
+impl Operator {
+    pub(super) const ALL: [Operator; 6] = [
+        Operator::Equal,
+        Operator::NotEqual,
+        Operator::Less,
+        Operator::LessOrEqual,
+        Operator::Greater,
+        Operator::GreaterOrEqual,
+    ];
+
+    pub(super) fn symbol(self) -> &'static str {
+        match self {
+            Operator::Equal => "=",
+            Operator::NotEqual => "!=",
+            Operator::Less => "<",
+            Operator::LessOrEqual => "<=",
+            Operator::Greater => ">",
+            Operator::GreaterOrEqual => ">=",
+        }
+    }
+
+    fn accepts(self, ordering: Ordering) -> bool {
+        match self {
+            Operator::Equal => ordering.is_eq(),
+            Operator::NotEqual => ordering.is_ne(),
+            Operator::Less => ordering.is_lt(),
+            Operator::LessOrEqual => ordering.is_le(),
+            Operator::Greater => ordering.is_gt(),
+            Operator::GreaterOrEqual => ordering.is_ge(),
+        }
+    }
+}

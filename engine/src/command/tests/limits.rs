@@ -153,6 +153,10 @@ fn check_charges(command: &Command, state: &MapState, context: Context) {
     // The second round starts from a used budget, as in a transaction.
     for round in [1, 2] {
         let Outcome { reply, effects, .. } = evaluate_part(command, state, context, &mut budget, None).unwrap();
+        // Writing an overlong key undoes the command's earlier writes, which stay charged.
+        if let Reply::Failed(CommandError::KeyTooLong { .. }) = reply {
+            return assert!(effects.is_empty(), "{command:?}");
+        }
         let lens = effects.iter().filter_map(|effect| match effect {
             Effect::Put { key, value, .. } => Some(key.name.len() + value.len()),
             Effect::Delete { key } => Some(key.name.len()),

@@ -249,8 +249,11 @@ proptest! {
             data(),
             EngineOptions { segments: 3, log_file_len: LOG_FILE_LEN, max_value_len: MAX_VALUE_LEN as u32, ..EngineOptions::default() },
         ).unwrap();
-        // A revision is never used twice.
-        after.iter_mut().zip(61..).for_each(|(step, number)| step.context.revision = instance(number).revision(0));
+        // A revision is never used twice, and a state's value limit never changes.
+        for (step, number) in after.iter_mut().zip(61..) {
+            step.context.revision = instance(number).revision(0);
+            step.context.max_value_len = before[0].context.max_value_len;
+        }
         let mut model = Model::new();
         for Step { command, context } in &before {
             model.execute(command, *context);

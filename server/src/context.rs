@@ -106,6 +106,8 @@ pub struct ServerContext {
     pub exports: Arc<Semaphore>,
     /// Permits for open cursors. Users with few rights can open those, and must not be able to block exports.
     pub cursors: Arc<Semaphore>,
+    /// Permits for the time slices of searches. A slice can last seconds, so they do not share those of range reads.
+    pub search_slices: Arc<Semaphore>,
     /// Permits for searches without a cursor that take more than one time slice.
     pub long_searches: Arc<Semaphore>,
     /// Permits for running backups.

@@ -51,8 +51,8 @@ use std::time::Instant;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 
-/// Maximum number of concurrent range reads and large reads. Each uses a thread, builds a long reply, and may keep one
-/// file of every segment mapped.
+/// Maximum number of concurrent range reads and large reads, and of slices of searches. Each uses a thread, builds a
+/// long reply, and may keep one file of every segment mapped.
 const MAX_RANGE_READS: usize = 4;
 /// Maximum number of exports, of cursors and of long searches. Each may keep one replaced file of every segment on
 /// disk.
@@ -308,6 +308,7 @@ pub fn start_reporting(
         throttle,
         range_reads: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         exports: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
+        search_slices: Arc::new(tokio::sync::Semaphore::new(MAX_RANGE_READS)),
         long_searches: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         cursors: Arc::new(tokio::sync::Semaphore::new(MAX_EXPORTS)),
         backups: Arc::new(tokio::sync::Semaphore::new(limits::MAX_BACKUPS)),

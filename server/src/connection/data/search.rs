@@ -1,6 +1,6 @@
 //! Runs a [`Search`] on a pinned cut, in time slices on a blocking thread.
 //!
-//! Each slice takes a permit for range reads, so other reads have their turn in between. Dropping the operation ends
+//! Each slice takes a permit anew, so that other searches have their turn in between. Dropping the operation ends
 //! the search after its current slice. A search holds one page of rows and one field at a time.
 
 use crate::config::timeouts::SEARCH_SLICE;
@@ -282,7 +282,7 @@ async fn run(
 
 /// Waits for the turn of a slice.
 pub(crate) async fn slice_permit(context: &ThreadContext) -> Option<OwnedSemaphorePermit> {
-    Arc::clone(&context.server.range_reads).acquire_owned().await.ok()
+    Arc::clone(&context.server.search_slices).acquire_owned().await.ok()
 }
 
 /// Runs one slice on a blocking thread, and returns the state that it has advanced. The error is the reply.

@@ -211,7 +211,7 @@ fn long_searches_block_nobody_and_end_with_their_clients() {
     let server = Server::start(&[]);
     let mut connection = server.connect();
     let read = format!("READ n WHERE n >= 0{} AND n < 0", create_slow_hashes(&mut connection, 200).repeat(62));
-    // There are more of them than permits for range reads or long searches.
+    // There are more of them than permits for slices or long searches.
     let mut searchers = [(); 6].map(|()| server.wire());
     let [with_cursor, others @ ..] = &mut searchers;
     assert_eq!(with_cursor.call(&[b"STATEMENT", b"CURSOR", read.as_bytes()]), b"+OK\r\n");

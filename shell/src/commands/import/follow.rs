@@ -15,7 +15,7 @@ mod tracker;
 pub use error::FollowError;
 
 use super::keyspace::{KeyInfo, Scan, groups};
-use super::migration::{CLOCK_TOLERANCE_MS, Difference, Failure, GROUP_BYTES, Migration, Pass};
+use super::migration::{CLOCK_TOLERANCE_MS, Difference, Failure, GROUP_BYTES, Migration, Pass, concerns_key};
 use super::writers::{CHANGES, Info};
 use super::writes::{is_staging_key, staging_key};
 use crate::client::{ConnectArguments, ErrorCode, RedisUrl, Reply, Timeouts};
@@ -89,6 +89,8 @@ struct Follower {
     databases: BTreeSet<u32>,
     /// The keys that were streams when they were last read.
     streams: Names,
+    /// Whether any of them has had a consumer group.
+    has_groups: bool,
     /// The keys that were reported because they cannot be copied, and how many such keys this round has found.
     reported: BTreeSet<Vec<u8>>,
     uncopied: u64,
@@ -132,6 +134,7 @@ impl Follower {
             doubt: Doubt::default(),
             databases: BTreeSet::new(),
             streams: Names::default(),
+            has_groups: false,
             reported: BTreeSet::new(),
             uncopied: 0,
             pass_time: Duration::ZERO,
@@ -198,7 +201,8 @@ impl Follower {
         } else if has_run(|name| name == "swapdb") {
             return Err(Cause::Swapped);
         }
-        self.doubt.groups |= has_run(is_untracked_stream_command);
+        // A blocking `XREADGROUP` creates its consumer at once, but Redis counts it only if it gets a reply.
+        self.doubt.groups |= self.has_groups || has_run(is_untracked_stream_command);
         if has_run(|name| name == "bitfield") && !std::mem::replace(&mut self.doubt.lengths, true) {
             self.warn("the source runs BITFIELD, which can change a key unreported, so the stop compares all keys");
         }
@@ -377,6 +381,12 @@ impl Follower {
                     Err("it is left over from an import, whose staging keys have such names; delete it".into());
             } else if is_stream(&info) {
                 self.streams.insert(&info.key)?;
+                self.has_groups = self.has_groups
+                    || match source.request(&[b"XINFO", b"GROUPS", &info.key]) {
+                        Ok(groups) => groups.items().is_some_and(|groups| !groups.is_empty()),
+                        Err(error) if concerns_key(&error) => false,
+                        Err(error) => return Err(error.into()),
+                    };
             }
             infos.push(info);
         }
@@ -480,6 +490,8 @@ impl Follower {
             "the keys above have changed since the confirmation, or cannot be copied".into()
         } else if is_written {
             "a client has written to the source since the confirmation".into()
+        } else if self.audit.has_blocked_clients() {
+            "a client of the destination is waiting in a blocking command, and must not be connected yet".into()
         } else if self.doubt.lengths {
             "a client has run BITFIELD at the source since the confirmation".into()
         } else if self.doubt.everything {

@@ -499,23 +499,31 @@ impl Migration {
         Ok(differences)
     }
 
-    /// Returns whether a stream has the same groups and counters on both sides. Its entries are not read.
+    /// Returns whether a stream has the same groups and counters on both sides, and about the same delivery times. Its
+    /// entries are not read.
     pub fn has_equal_groups(&mut self, key: &[u8]) -> Result<bool, Failure> {
         let hasher = self.hasher.clone();
         let digest = |mut side: Keyspace<'_>| {
-            let mut digest = Digest::default();
+            let (mut digest, mut times_ms) = (Digest::default(), Vec::new());
             let read = pages::read_groups(&mut |request| side.request(request), key, &mut |element| {
+                if let [kind, _, _, _, time, _] = element.as_slice()
+                    && kind == b"pending"
+                {
+                    times_ms.push(String::from_utf8_lossy(time).parse::<u64>().unwrap_or(0));
+                }
                 let part = Part { value_type: ValueType::Stream, number: 1, is_last: false, elements: vec![element] };
                 digest = digest.with(&hasher, Value::Part(part));
                 Ok(())
             });
             match read {
                 Err(error) if !concerns_key(&error) => Err(error),
-                read => Ok(read.ok().map(|()| digest)),
+                read => Ok(read.ok().map(|()| (digest, times_ms))),
             }
         };
-        let original = digest(self.source().keyspace())?;
-        Ok(original.is_some() && original == self.ask(digest)?)
+        let Some((original, times_ms)) = digest(self.source().keyspace())? else { return Ok(false) };
+        let Some((copy, copied_ms)) = self.ask(digest)? else { return Ok(false) };
+        let is_close = |(time_ms, copied_ms): (u64, u64)| time_ms.abs_diff(copied_ms) <= CLOCK_TOLERANCE_MS;
+        Ok(original == copy && times_ms.into_iter().zip(copied_ms).all(is_close))
     }
 
     fn has_expired(&mut self, info: &KeyInfo) -> Result<bool, PageError> {

@@ -148,7 +148,7 @@ impl Writes {
 
     /// Sends the requests, and waits until they are durable.
     pub fn flush(&mut self, client: &mut Client) -> Result<(), TargetError> {
-        let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"EXEC" | b"WATCH" | b"PEXPIRETIME");
+        let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"WATCH" | b"PEXPIRETIME");
         self.totals.commands += self.queue.iter().filter(|(request, ..)| is_write(&request[0])).count() as u64;
         let requests = self.queue.iter().map(|(request, ..)| request.iter().map(Vec::as_slice).collect());
         for (reply, (_, meaning, line)) in client.pipeline(requests)?.into_iter().zip(self.queue.drain(..)) {

@@ -97,6 +97,33 @@ fn commands_that_leave_no_trace_cause_a_comparison_of_all_keys() {
 
 #[test]
 #[ignore = "needs valkey-server"]
+fn uncounted_changes_of_consumers_are_noticed() {
+    let _watchdog = Watchdog::minutes(5, "uncounted_changes_of_consumers_are_noticed");
+    let (source, skink) = (RedisServer::start_program("valkey-server", &[]), Server::start(&[]));
+    execute(source.wire(), &STREAM.replace('?', "jobs"));
+    execute(source.wire(), "XGROUP SETID jobs g $; XCLAIM jobs g c 0 1 IDLE 3600000 JUSTID");
+    let import = LiveImport::ready(source.address(), skink.address());
+    let mut worker = source.wire();
+    worker.send(b"XREADGROUP GROUP g new BLOCK 0 STREAMS jobs >\r\n");
+    let is_copied = || skink.wire().call(&[b"XINFO", b"CONSUMERS", b"jobs", b"g"]).starts_with(b"*2");
+    wait_until("the copy of the consumer", is_copied, String::new);
+    drop(worker);
+    // This changes only the delivery time.
+    execute(source.wire(), "XCLAIM jobs g c 0 1 JUSTID");
+    import.succeed();
+    assert_eq!(query::<Vec<redis::Value>>(&skink, "XPENDING jobs g IDLE 3000000 - + 1"), []);
+
+    execute(skink.wire(), "FLUSHALL");
+    let mut import = LiveImport::ready(source.address(), skink.address());
+    let mut worker = skink.wire();
+    worker.send(b"BLPOP none 0\r\n");
+    skink.wait_for_info("blocked_clients", |count| count == 1);
+    import.confirm();
+    import.wait_for("nothing is finished: a client of the destination is waiting");
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
 fn forgotten_writer_postpones_the_end_but_expiry_does_not() {
     let _watchdog = Watchdog::minutes(5, "forgotten_writer_postpones_the_end_but_expiry_does_not");
     let (source, skink) = (RedisServer::start_program("valkey-server", &[]), Server::start(&[]));
@@ -193,6 +220,12 @@ fn failures_end_in_an_error() {
     wire.send(b"BLPOP none 0\r\n");
     skink.wait_for_info("blocked_clients", |count| count == 1);
     drop(wire);
+    import.expect_end(1, "another client");
+    // This one is queued before the import starts.
+    let mut wire = skink.wire();
+    wire.exchange("MULTI; SET a 2", "+OK; +QUEUED");
+    let (import, _source) = start();
+    wire.send(b"EXEC\r\n");
     import.expect_end(1, "another client");
     for signal in [Signal::INT, Signal::TERM] {
         let (import, _source) = start();

@@ -33,6 +33,7 @@ struct Reading {
     epochs: BTreeMap<u32, String>,
     writes: u64,
     sent: Sent,
+    has_blocked_clients: bool,
 }
 
 #[derive(Default)]
@@ -54,6 +55,7 @@ impl Audit {
             epochs: infos.iter().map(|(replica, info)| (*replica, epoch(info))).collect(),
             writes: infos.values().map(writes).fold(0, u64::saturating_add),
             sent: target.sent(),
+            has_blocked_clients: infos.values().any(|info| info.number("blocked_clients") > 0),
         };
         let before = std::mem::replace(&mut self.previous, now);
         let now = &self.previous;
@@ -63,6 +65,12 @@ impl Audit {
             Ordering::Equal => Writers::OnlyImport,
             Ordering::Greater => Writers::Others,
         })
+    }
+
+    /// Returns whether the last check has found a blocked client. Its command is not counted until it ends, but may have
+    /// created a stream's consumer.
+    pub fn has_blocked_clients(&self) -> bool {
+        self.previous.has_blocked_clients
     }
 
     /// Asks a replica, which is found among the servers of `--connect` or at the address that it advertises.
@@ -102,7 +110,8 @@ fn epoch(info: &Info) -> String {
 
 fn writes(info: &Info) -> u64 {
     let may_write = |name: &str| match name {
-        "eval" | "evalsha" => true,
+        // The commands of a transaction count when they are queued, which may have been before the import.
+        "eval" | "evalsha" | "exec" => true,
         "statement" => false,
         _ => table::with_subcommands().find(|spec| spec.name == name).is_some_and(|spec| spec.flags.has(Flags::WRITE)),
     };

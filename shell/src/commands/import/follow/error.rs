@@ -79,8 +79,8 @@ pub enum Cause {
     Overflow(usize),
     /// Another client has written to the destination.
     #[error(
-        "another client sent a write or a script to the destination; stop it (CLIENT LIST shows it), and run one \
-         import at a time"
+        "another client sent a write, a script or a transaction to the destination; stop it (CLIENT LIST shows it), \
+         and run one import at a time"
     )]
     OtherWriter,
     /// The offset between the clocks has changed.

@@ -24,8 +24,9 @@ from_conda() {
 
 # The tests that run real client libraries and frameworks, as a nextest filter.
 library_tests='package(=skink-tests) & (test(/^applications::|libraries::/) + test(redis_py) + test(bullmq))'
-# The searches for seeds that expose disabled rules, which take minutes.
+# The searches for seeds that expose disabled rules and injected bugs, which take minutes.
 checker_tests='test(=disabling_any_rule_causes_a_failure) + test(=disabled_rules_are_detected)'
+checker_tests+=' + test(=disk_loss_during_partition_requires_void_promise) + test(=injected_bugs_are_detected)'
 
 # Cargo's options for the second tier. Like the `dev` profile, they optimize a little and keep debug assertions, but they
 # share the dependencies of the `release` build. One codegen unit per crate saves a fifth of the work.
@@ -38,8 +39,12 @@ done
 second_tier+=(--config profile.release.package.luau0-src.debug-assertions=true)
 second_tier+=(--config profile.release.package.mlua-sys.opt-level=1)
 
-# Runs the tests that match the filter $1, also those marked `ignore`. Each core gets two tests, because one of them is
-# a simulator with low priority: see the groups in .config/nextest.toml.
+# `run_tests FILTER [OPTION...]` runs the tests that match, also those marked `ignore`. Cargo's OPTIONs select the
+# targets, by default the integration tests. Each core gets two tests, because one of them is a simulator with low
+# priority: see the groups in .config/nextest.toml.
 run_tests() {
-    cargo nextest run "${second_tier[@]}" --run-ignored all --test-threads $((2 * $(nproc))) --filterset "$1"
+    local targets=("${@:2}")
+    if [ ${#targets[@]} -eq 0 ]; then targets=(--test '*'); fi
+    cargo nextest run "${second_tier[@]}" "${targets[@]}" --run-ignored all --test-threads $((2 * $(nproc))) \
+        --filterset "$1"
 }

@@ -151,7 +151,6 @@ fn advice(name: &str) -> String {
         "recovery.rate_bytes" => "recovery-rate-mb",
         "requirepass" => "password-file",
         "retention_seconds" => "retention",
-        "scheduler" => "parallelizer",
         name => name.trim_start_matches("cluster."),
     };
     format!("it cannot change while the server runs; restart with --{}", flag.replace(['_', '.'], "-"))

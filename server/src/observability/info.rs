@@ -361,8 +361,6 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("retention_seconds", config.replica.retention.unwrap_or_default().as_secs().to_string()),
         ("redeliver", config.redeliver.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
         ("requirepass", String::new()),
-        // An alias of `parallelizer`.
-        ("scheduler", config.replica.parallelizer.to_string()),
         ("segments", shape.segments.to_string()),
         ("workers", config.replica.workers.to_string()),
     ];

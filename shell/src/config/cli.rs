@@ -444,7 +444,7 @@ pub struct DemoArguments {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
     /// Execute commands on two worker threads with this parallelizer [default: as for `skink serve`]
-    #[arg(long, visible_alias = "scheduler", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     pub parallelizer: Option<Parallelizer>,
     /// Recovery mode of the servers [default: handoff]
     #[arg(long, value_name = "MODE")]

@@ -133,8 +133,7 @@ pub struct Settings {
     #[arg(long, value_name = "DURATION")]
     pub retention: Option<Retention>,
     /// Algorithm that finds non-conflicting commands to execute in parallel [default: table]
-    #[arg(long, visible_alias = "scheduler", value_name = "NAME")]
-    #[serde(alias = "scheduler")]
+    #[arg(long, value_name = "NAME")]
     pub parallelizer: Option<Parallelizer>,
     /// Bitmap size per batch in bits, for --parallelizer bitmap [default: 1000000]
     #[arg(long, value_name = "N")]
@@ -143,9 +142,6 @@ pub struct Settings {
     /// CPU count; 0 with one or two CPUs]
     #[arg(long, value_name = "N")]
     pub workers: Option<Bounded<0, 256>>,
-    /// Has no effect; restrict the server's CPUs with taskset or systemd instead
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
-    pub pin_workers: Option<bool>,
     /// Recovery mode: what a restarted replica must do before it answers clients [default: handoff]
     #[arg(long, value_name = "MODE")]
     #[serde(default, deserialize_with = "file::recovery")]
@@ -322,7 +318,6 @@ impl Settings {
             parallelizer,
             bitmap_bits,
             workers,
-            pin_workers,
             recovery,
             io_threads,
             log,
@@ -363,7 +358,6 @@ impl Settings {
             parallelizer: parallelizer.or(other.parallelizer),
             bitmap_bits: bitmap_bits.or(other.bitmap_bits),
             workers: workers.or(other.workers),
-            pin_workers: pin_workers.or(other.pin_workers),
             recovery: recovery.or(other.recovery),
             io_threads: io_threads.or(other.io_threads),
             log: log.or(other.log),

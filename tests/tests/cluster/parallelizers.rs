@@ -85,7 +85,6 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
         };
         let (parallelizer, workers) = expected[replica - 1];
         assert_eq!(setting("parallelizer").1, parallelizer, "replica {replica}");
-        assert_eq!(setting("scheduler").1, parallelizer, "replica {replica}");
         assert_eq!(setting("workers").1, workers, "replica {replica}");
     }
     std::thread::scope(|scope| {
@@ -122,23 +121,23 @@ fn run(test: &'static str, each: [&[&'static str]; 3], expected: [(&str, &str); 
 
 #[test]
 #[ignore = "slow: runs a long workload"]
-fn different_schedulers_give_equal_states() {
+fn different_parallelizers_give_equal_states() {
     let each: [&[&str]; 3] = [
-        &["--scheduler", "table", "--workers", "3"],
-        &["--scheduler", "bitmap", "--bitmap-bits", "3000", "--workers", "2"],
-        &["--scheduler", "graph", "--workers", "4"],
+        &["--parallelizer", "table", "--workers", "3"],
+        &["--parallelizer", "bitmap", "--bitmap-bits", "3000", "--workers", "2"],
+        &["--parallelizer", "graph", "--workers", "4"],
     ];
     let expected = [("table", "3"), ("bitmap", "2"), ("graph", "4")];
-    run("different_schedulers_give_equal_states", each, expected, 1);
+    run("different_parallelizers_give_equal_states", each, expected, 1);
 }
 
 #[test]
 #[ignore = "slow: runs a long workload"]
 fn different_worker_counts_give_equal_states() {
     let each: [&[&str]; 3] = [
-        &["--scheduler", "sequential", "--workers", "2"],
+        &["--parallelizer", "sequential", "--workers", "2"],
         &["--workers", "0"],
-        &["--scheduler", "table", "--workers", "1", "--recovery", "classic"],
+        &["--parallelizer", "table", "--workers", "1", "--recovery", "classic"],
     ];
     let expected = [("sequential", "2"), ("table", "0"), ("table", "1")];
     run("different_worker_counts_give_equal_states", each, expected, 3);

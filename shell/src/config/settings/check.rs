@@ -158,8 +158,6 @@ impl SettingsError {
 pub enum Warning {
     /// A two-replica cluster needs both replicas for a quorum.
     TwoReplicas,
-    /// `--pin-workers` is set, but has no effect.
-    PinWorkers,
     /// Other users can read a secret.
     OpenSecret {
         /// The secret's file.
@@ -201,9 +199,6 @@ impl fmt::Display for Warning {
         match self {
             Warning::TwoReplicas => {
                 f.write_str("a cluster of two replicas tolerates no failure: writes stop if either one is down")
-            }
-            Warning::PinWorkers => {
-                f.write_str("--pin-workers has no effect: remove it, and use taskset to restrict the server's CPUs")
             }
             Warning::OpenSecret { path, mode } => {
                 let path = path.display();
@@ -313,9 +308,6 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         };
     }
     let mut warnings = Vec::new();
-    if settings.pin_workers == Some(true) {
-        warnings.push(Warning::PinWorkers);
-    }
     config.users = match (settings.acl_file, settings.password_file) {
         (Some(_), Some(_)) => return Err(SettingsError::TwoUserFiles),
         (acl, passwords) => acl.map(UserFile::Acl).or(passwords.map(UserFile::Passwords)),

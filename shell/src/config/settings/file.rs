@@ -191,7 +191,6 @@ checkpoint_seconds = 9
 parallelizer = "graph"
 bitmap_bits = 5000
 workers = 3
-pin_workers = true
 recovery = "on-demand"
 io_threads = 2
 log = "debug"
@@ -218,17 +217,6 @@ request_timeout_ms = 250
         assert!(read_text("recovery.mode = 'fast'").unwrap_err().contains("`on-demand`"));
     }
 
-    #[test]
-    fn scheduler_is_an_alias_of_parallelizer() {
-        let bitmap = read_text("parallelizer = 'bitmap'").unwrap();
-        assert!(bitmap.parallelizer.is_some());
-        assert_eq!(
-            crate::config::settings::tests::flags("x --data d --scheduler bitmap").parallelizer,
-            bitmap.parallelizer
-        );
-        assert_eq!(read_text("scheduler = 'bitmap'"), Ok(bitmap));
-    }
-
     fn read_text(text: impl AsRef<[u8]>) -> Result<Settings, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
@@ -238,7 +226,7 @@ request_timeout_ms = 250
     #[test]
     fn file_and_flags_give_same_settings() {
         let flags = "x --data d --backup-dir b --listen 127.0.0.1:7000 --acl-file a --password-file p --tls-cert c --tls-key k --metrics-listen 0.0.0.0:9379 --segments 16 --log-file-mb 8 --max-value-mb 1 \
-                     --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --pin-workers --recovery on-demand --io-threads 2 --log debug --replica 2 \
+                     --checkpoint-log-mb 32 --recovery-rate-mb 50 --checkpoint-seconds 9 --parallelizer graph --bitmap-bits 5000 --workers 3 --recovery on-demand --io-threads 2 --log debug --replica 2 \
                      --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
                      --advertise a:7379 --sentinel-listen 0.0.0.0:27379 --sentinel-name orders \
                      --sentinel-advertise a:27379 --sentinel-auth optional --redeliver a*,b --redeliver c \

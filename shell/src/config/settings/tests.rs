@@ -177,13 +177,6 @@ fn addresses_that_miss_their_port_are_reported() {
 }
 
 #[test]
-fn pin_workers_only_warns() {
-    let pinned = warnings("--pin-workers");
-    assert!(matches!(pinned.as_slice(), [warning] if warning.contains("has no effect")), "{pinned:?}");
-    assert!(warnings("--pin-workers false").is_empty());
-}
-
-#[test]
 fn risky_settings_produce_warnings() {
     let two = warnings("--replica 1 --cluster 1=127.0.0.1:7401,2=127.0.0.1:7402");
     assert!(matches!(two.as_slice(), [warning] if warning.contains("tolerates no failure")), "{two:?}");

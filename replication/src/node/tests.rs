@@ -43,7 +43,6 @@ mod replay;
 mod restored;
 mod retirement;
 mod scripts;
-mod secondary_donors;
 mod standalone;
 mod takeover;
 mod upgrade;

@@ -15,8 +15,6 @@
 //! are preserved. Until the hand-off completes, the state corresponds to no single instance: the replica executes
 //! nothing in order, takes no cut and does not act as a donor (R3).
 //!
-//! Other up-to-date replicas serve segments as secondary donors.
-//!
 //! If the donor fails, the replica asks another one for a later cut. For segments that were already complete, only the
 //! writes since the earlier cut are transferred. None of this progress is durable: a replica that stops during a
 //! hand-off restarts from its checkpoint.
@@ -147,9 +145,6 @@ impl Recovery {
             // No batch from this replica's clients can be in any log yet.
             self.ask_donor(core, peer, Trigger::Start);
         }
-        if let Some(handoff) = self.phase.handoff() {
-            handoff.request_secondary(&mut core.cx, peer);
-        }
         core.ordering.open_session(peer, session, incarnation, self.phase.holds_sessions());
     }
 
@@ -183,15 +178,6 @@ impl Recovery {
                 Err(fault) if fault.is_transient() => core.cx.send(from, Handoff::Done { instance: offer.instance }),
                 Err(fault) => return Err(fault),
             },
-            (Handoff::SecondaryPinned { snapshot_index, instance }, handoff) => {
-                let may_be_donor = is_awaited
-                    || handoff.as_ref().is_some_and(|it| it.donor().or(self.search.last_asked()) == Some(from));
-                if handoff.is_some_and(|handoff| handoff.add_secondary(from, snapshot_index, instance)) {
-                    core.cx.wake();
-                } else if !may_be_donor {
-                    core.cx.send(from, Handoff::Done { instance });
-                }
-            }
             (Handoff::Refused, _) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
             (Handoff::SmallLag, None) if is_awaited => self.continue_without_donor(core, Fallback::SmallLag),
             (Handoff::Refused, Some(_)) => self.refused_during_handoff(&mut core.cx, from)?,
@@ -226,7 +212,7 @@ impl Recovery {
         }
         // Its whole checkpoint would fail verification again and again. Single segments of it may be good.
         let is_corrupt_too = is_refilling && cx.peers.alarms.has(from, Alarm::Corruption);
-        if without_donor >= DONOR_LOST_TICKS && !handoff.is_secondary(from) && !is_corrupt_too {
+        if without_donor >= DONOR_LOST_TICKS && !is_corrupt_too {
             // No donor completes a hand-off across a membership change, so fall back to a full checkpoint.
             cx.send(from, Request::Checkpoint { at_least: cut.next() });
         } else if handoff.lose(from) {
@@ -311,9 +297,6 @@ impl Recovery {
         let mut handoff = ActiveHandoff::new(donor, base, cut, cx.engine.store().segment_count(), cx.now);
         if let Some(before) = before {
             handoff.resume_from(before);
-        }
-        for peer in cx.peers.connected().collect::<Vec<_>>() {
-            handoff.request_secondary(cx, peer);
         }
         self.phase.begin_handoff(handoff);
         self.last_handoff = None;
@@ -400,7 +383,7 @@ impl Recovery {
         if let Some(handoff) = self.phase.state_is_complete() {
             let needed = core.execution.backlog().iter().filter_map(|it| Some((it.instance, it.lacks_payload()?)));
             core.ordering.paxos.need_payloads(needed);
-            handoff.release_donors(&mut core.cx);
+            handoff.release_donor(&mut core.cx);
         }
         self.search.gap_closed();
         self.set_snapshot_index(&core.cx, &mut core.execution, None);

@@ -84,8 +84,6 @@ pub struct HandoffReport {
     pub versions: u64,
     /// Bytes of versions received.
     pub bytes: u64,
-    /// The part of `bytes` that came from secondary donors.
-    pub secondary_bytes: u64,
     /// Whether the hand-off is complete.
     pub is_done: bool,
 }

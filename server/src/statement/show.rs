@@ -112,7 +112,6 @@ pub struct RecoveryProgress {
     pub handoff_pulled_keys: Option<u64>,
     pub handoff_versions: Option<u64>,
     pub handoff_bytes: Option<u64>,
-    pub handoff_helped_bytes: Option<u64>,
     pub handoff_bytes_per_second: Option<u64>,
     pub fallback: Option<String>,
     pub download_from: Option<u64>,
@@ -236,7 +235,7 @@ mod tests {
             "state mode since_start_ms first_answer_ms installation_ms last_old_ms up_to_date_ms old_batches \
              left_batches batches_per_second time_left_ms parked_reads parked_batches early_reads early_commands \
              new_commands longest_wait_ms handoff_from handoff_instance handoff_segments handoff_pulled_keys \
-             handoff_versions handoff_bytes handoff_helped_bytes handoff_bytes_per_second fallback download_from \
+             handoff_versions handoff_bytes handoff_bytes_per_second fallback download_from \
              download_bytes download_total_bytes download_ms keys_installed keys segments_installed segments"
         );
     }

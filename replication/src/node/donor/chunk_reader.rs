@@ -29,9 +29,8 @@ const MAX_READ: usize = 8;
 pub(crate) struct ChunkQuery {
     pub(crate) peer: ReplicaId,
     pub(crate) cut: Arc<PinnedCut>,
-    /// The chunk contains the versions written after `base` and up to `snapshot_index`.
+    /// The chunk contains the versions written after this instance.
     pub(crate) base: Instance,
-    pub(crate) snapshot_index: Instance,
     pub(crate) segment: u16,
     /// The first digest.
     pub(crate) from: u32,
@@ -40,7 +39,6 @@ pub(crate) struct ChunkQuery {
 }
 
 /// A chunk that has been read.
-#[derive(Default)]
 pub(crate) struct ChunkResult {
     pub(crate) part: Chunk,
     /// Present if the chunk lists only changes.
@@ -50,22 +48,17 @@ pub(crate) struct ChunkResult {
 }
 
 impl ChunkQuery {
-    /// Reads the chunk. Its range is empty if this cut cannot reconstruct the segment as of `snapshot_index`.
+    /// Reads the chunk.
     pub(crate) fn read(&self) -> Result<ChunkResult, Fault> {
-        let ChunkQuery { ref cut, base, snapshot_index, segment, from, bytes, .. } = *self;
+        let ChunkQuery { ref cut, base, segment, from, bytes, .. } = *self;
         let (id, mut part) = (SegmentId(segment), Chunk { segment, from, to: from.into(), ..Chunk::default() });
-        let tombstone_horizon = cut.tombstone_horizon(id)?;
-        if snapshot_index < cut.instance() && tombstone_horizon > snapshot_index {
-            // A key that is absent now may have existed at `snapshot_index`.
-            return Ok(ChunkResult { part, ..ChunkResult::default() });
-        }
         // If tombstones may be gone, list all keys so that the receiver can detect deletions by comparison.
-        let among = if tombstone_horizon <= base { Among::ChangedSince(base) } else { Among::All };
+        let among = if cut.tombstone_horizon(id)? <= base { Among::ChangedSince(base) } else { Among::All };
         let mean = cut.mean_version_len(id).max(1);
         let limit = (bytes as u64 / mean).clamp(*KEYS.start(), *KEYS.end()) as usize;
         let mut versions = VersionsWriter::with_capacity(bytes + mean as usize);
         let (mut removed, mut removed_len, mut examined, mut seen) = (Vec::new(), 0, 0, 0);
-        let is_unneeded = |revision: Revision| revision.instance() <= base || revision.instance() > snapshot_index;
+        let is_unneeded = |revision: Revision| revision.instance() <= base;
         // Unchanged keys cost at most a hash, so keep adding keys. Stop at half full: filling the rest would examine
         // more keys than it sends.
         while let Ok(start) = u32::try_from(part.to)
@@ -76,7 +69,6 @@ impl ChunkQuery {
             part.to = cut.versions(id, start, among, bounds, &is_unneeded, &mut |hash, revision, found| {
                 examined += usize::from(!matches!(found, Found::Version(_)));
                 match found {
-                    _ if revision.instance() > snapshot_index => part.left_out.push(hash.get()),
                     Found::Version(version) => versions.add(&version),
                     Found::Unread if among == Among::All => part.kept.push(hash.get()),
                     Found::Removed(key) if among != Among::All && !is_unneeded(revision) => {

@@ -49,9 +49,6 @@ struct PendingChunk {
 /// A cut that is pinned for a peer.
 struct DonatedCut {
     cut: Arc<PinnedCut>,
-    /// Only versions written up to this instance are served. On a secondary donor this is the primary donor's cut,
-    /// which may be older.
-    snapshot_index: Instance,
     chunks: VecDeque<PendingChunk>,
     heard: u64,
     /// The tick of the last request that was not just a keep-alive.
@@ -59,8 +56,8 @@ struct DonatedCut {
 }
 
 impl DonatedCut {
-    fn new(cut: PinnedCut, snapshot_index: Instance, now: u64) -> DonatedCut {
-        DonatedCut { cut: Arc::new(cut), snapshot_index, chunks: VecDeque::new(), heard: now, taken: now }
+    fn new(cut: PinnedCut, now: u64) -> DonatedCut {
+        DonatedCut { cut: Arc::new(cut), chunks: VecDeque::new(), heard: now, taken: now }
     }
 }
 
@@ -70,8 +67,6 @@ struct CutRequest {
     at_least: Instance,
     log_end: Instance,
     since: u64,
-    /// Whether the request is for a secondary donor. The requester then does not wait for an answer.
-    is_secondary: bool,
 }
 
 /// The donor-side state.
@@ -103,11 +98,8 @@ impl HandoffDonor {
         let since = cx.now;
         match message {
             Handoff::Ask { executed, at_least, log_end } => {
-                self.asked(peer, CutRequest { executed, at_least, log_end, since, is_secondary: false })
-            }
-            Handoff::AskSecondary { snapshot_index } => {
-                let (executed, at_least, log_end) = (snapshot_index, snapshot_index, Instance::ZERO);
-                self.asked(peer, CutRequest { executed, at_least, log_end, since, is_secondary: true });
+                self.cuts.remove(&peer);
+                self.cut_requests.insert(peer, CutRequest { executed, at_least, log_end, since });
             }
             Handoff::PullKeys { instance, hashes } => {
                 if let Err(fault) = self.serve_keys(source, peer, instance, hashes) {
@@ -125,11 +117,6 @@ impl HandoffDonor {
             _ => {}
         }
         Ok(())
-    }
-
-    fn asked(&mut self, peer: ReplicaId, cut_request: CutRequest) {
-        self.cuts.remove(&peer);
-        self.cut_requests.insert(peer, cut_request);
     }
 
     /// Queues a peer's chunk request. Returns the message to send immediately, if any.
@@ -196,7 +183,6 @@ impl HandoffDonor {
     pub(crate) fn serve(&mut self, source: &mut Source<'_>) -> Result<(), Fault> {
         for (peer, request) in std::mem::take(&mut self.cut_requests) {
             match self.answer(source, peer, &request) {
-                Some(Handoff::Refused) if request.is_secondary => {}
                 Some(answer) => source.core.cx.send(peer, answer),
                 None => drop(self.cut_requests.insert(peer, request)),
             }
@@ -238,14 +224,8 @@ impl HandoffDonor {
             return Some(Handoff::Refused);
         }
         let time_ms = core.execution.progress().time_ms;
-        let snapshot_index = if request.is_secondary { at_least } else { executed };
-        self.cuts.insert(
-            peer,
-            DonatedCut::new(core.cx.engine.store().pin_long_lived(executed, time_ms), snapshot_index, core.cx.now),
-        );
-        if request.is_secondary {
-            return Some(Handoff::SecondaryPinned { snapshot_index, instance: executed });
-        }
+        let cut = core.cx.engine.store().pin_long_lived(executed, time_ms);
+        self.cuts.insert(peer, DonatedCut::new(cut, core.cx.now));
         tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
         let fast_forward = fast_forward().map(Box::new);
         Some(Handoff::Pinned(CutOffer {
@@ -299,18 +279,10 @@ impl HandoffDonor {
 
     /// Starts the next chunk that a peer has requested, with a size of about `bytes` bytes.
     fn begin_chunk(&mut self, peer: ReplicaId, bytes: usize) -> Option<ChunkQuery> {
-        let DonatedCut { cut, snapshot_index, chunks, .. } = self.cuts.get_mut(&peer)?;
+        let DonatedCut { cut, chunks, .. } = self.cuts.get_mut(&peer)?;
         let PendingChunk { base, segment, from, is_begun, .. } = chunks.iter_mut().find(|part| !part.is_begun)?;
         (*is_begun, self.last) = (true, Some(peer));
-        Some(ChunkQuery {
-            peer,
-            cut: Arc::clone(cut),
-            base: *base,
-            snapshot_index: *snapshot_index,
-            segment: *segment,
-            from: *from,
-            bytes,
-        })
+        Some(ChunkQuery { peer, cut: Arc::clone(cut), base: *base, segment: *segment, from: *from, bytes })
     }
 
     /// Sends the chunks that have been read, and starts the next one for each peer.
@@ -342,9 +314,7 @@ impl HandoffDonor {
             Err(Fault::Superseded(_)) => None,
             Err(fault) => return self.on_fault(source, peer, fault),
         };
-        if let Some(ChunkResult { part, removals, examined }) =
-            answer.as_ref().filter(|it| it.part.to > u64::from(it.part.from))
-        {
+        if let Some(ChunkResult { part, removals, examined }) = &answer {
             let look = (source.core.cx.options.handoff.part / KEYS_PER_CHUNK).max(size_of::<u64>());
             let removed: usize = removals.iter().flat_map(|removals| &removals.removed).map(|key| key.name.len()).sum();
             source.throttle.charge(part.versions.len() + removed + examined * look);
@@ -358,12 +328,11 @@ impl HandoffDonor {
             self.cuts.remove(&peer);
             return Ok(());
         };
-        let channel = if part.to > u64::from(part.from) { Channel::Payload } else { Channel::Control };
         let message = match removals {
             Some(removals) => Handoff::Changes { instance, part, removals },
             None => Handoff::Range { instance, part },
         };
-        source.core.cx.send_on(channel, peer, &message.into());
+        source.core.cx.send_on(Channel::Payload, peer, &message.into());
         Ok(())
     }
 

@@ -39,8 +39,6 @@ fn data_from_failed_donor_is_not_resent() {
     slow(&mut cluster);
     cluster.until("a donor has a cut", |cluster| cluster.node(3).handoff().is_some());
     let other = 3 - report(&mut cluster, 3).donor.get();
-    // This replica is the secondary donor for the other segment.
-    cluster.node(other).core.cx.options.handoff.per_tick = 16;
     cluster.until("a segment is here", |cluster| report(cluster, 3).segments.0 > 0);
     let first = report(&mut cluster, 3);
     assert!(first.versions > 200 && !first.is_done, "{first:?}");
@@ -50,7 +48,8 @@ fn data_from_failed_donor_is_not_resent() {
     let answers: Vec<_> = (0..20).map(|number| cluster.write(other, &format!("busy/{number}"))).collect();
     cluster.until("another donor takes over", |cluster| cluster.node(3).handoff().is_some_and(|it| it.is_done));
     let last = report(&mut cluster, 3);
-    assert!(last.donor.get() == other && last.versions < 550, "{first:?}, then {last:?}");
+    // The second donor sends the incomplete segment, which has about half of the 500 keys, and the overwritten keys.
+    assert!(last.donor.get() == other && last.versions - first.versions < 300, "{first:?}, then {last:?}");
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);
@@ -194,7 +193,7 @@ fn reports_serving_while_awaiting_recovering_peer() {
     assert_eq!((node.needs_discovery(), node.own_status().condition), (true, Condition::Serving));
 }
 
-/// Few keys changed, so almost nothing is sent; the donors' cost is the scan over all keys.
+/// Few keys changed, so almost nothing is sent; the donor's cost is the scan over all keys.
 #[test]
 #[ignore = "slow: takes several seconds"]
 fn scanned_keys_count_towards_donor_rate_limit() {

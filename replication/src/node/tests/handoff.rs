@@ -403,7 +403,7 @@ fn donor_respects_rate_limit() {
     for number in [1, 2] {
         cluster.node(number).core.cx.options.handoff.per_tick = PER_TICK as usize;
     }
-    let bytes = |cluster: &mut Cluster| cluster.node(3).handoff().map_or(0, |it| it.bytes - it.secondary_bytes);
+    let bytes = |cluster: &mut Cluster| cluster.node(3).handoff().map_or(0, |it| it.bytes);
     let part = cluster.node(1).core.cx.options.handoff.part as u64;
     let (mut ticks, mut given) = (0, 0);
     while !cluster.node(3).handoff().is_some_and(|it| it.is_done) {

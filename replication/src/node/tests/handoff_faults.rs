@@ -266,13 +266,13 @@ fn corrupt_batch_at_peer_does_not_block_recovery() {
 }
 
 #[test]
-fn cuts_are_released_when_recipient_dies_or_hangs() {
+fn cut_is_released_when_recipient_dies_or_hangs() {
     for is_killed in [true, false] {
         let mut cluster = missed(&busy(1000));
         (1..=2).for_each(|number| cluster.node(number).core.cx.options.handoff.per_tick = 1);
         let cuts =
             |cluster: &mut Cluster| (1..=2).map(|number| cluster.node(number).donor.handoff.cuts()).sum::<usize>();
-        cluster.until("both donors hold a cut", |cluster| cuts(cluster) == 2);
+        cluster.until("the donor holds a cut", |cluster| cuts(cluster) == 1);
         if is_killed {
             cluster.kill(3);
         }

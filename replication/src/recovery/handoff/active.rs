@@ -11,18 +11,12 @@ use crate::recovery::HandoffReport;
 use rustc_hash::FxHashSet;
 use skink_engine::key::{KeyHash, SegmentId};
 use skink_engine::position::Instance;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// One past the highest key digest.
 const END: u64 = 1 << 32;
 /// Ticks for which, until the first client is answered, only keys that clients wait for are requested.
 const FIRST_TICKS: u64 = 5;
-/// Maximum number of secondary donors. More would not help, because the receiver applies chunks one at a time.
-const MAX_SECONDARY_DONORS: usize = 2;
-/// Maximum number of instances by which a secondary donor's cut may be newer than the donor's. Every key written in
-/// between must be fetched from the donor.
-const MAX_BEHIND: u64 = 1000;
 /// Ticks without a request after which local clients count as inactive.
 const QUIET_TICKS: u64 = 20;
 /// Ticks after which active clients no longer limit the number of chunks in flight.
@@ -53,11 +47,9 @@ struct KeyRequest {
 
 /// A chunk request in flight.
 struct ChunkRequest {
-    /// The replica that was asked.
-    peer: ReplicaId,
     /// The tick of the request.
     since: u64,
-    /// The last tick at which a large message from that replica was in flight.
+    /// The last tick at which a large message from the donor was in flight.
     heard: u64,
 }
 
@@ -74,16 +66,10 @@ pub(crate) struct ActiveHandoff {
     /// For each segment, the instance as of which it was complete when this cut replaced an earlier one. Only later
     /// writes are transferred.
     bases: Vec<Instance>,
-    /// The secondary donors and the instances of their cuts.
-    secondaries: BTreeMap<ReplicaId, Instance>,
-    /// Segments that only the primary donor can serve.
-    primary_only: BTreeSet<u16>,
     /// Segments with a chunk request in flight.
     in_flight: BTreeMap<u16, ChunkRequest>,
     /// Keys received ahead of their segments.
     pulled: FxHashSet<KeyHash>,
-    /// Keys in received chunks that a secondary donor could not serve as of the donor's cut.
-    left_out: FxHashSet<KeyHash>,
     /// The first batch after the cut that has not been visited for execution.
     next: Instance,
     /// Keys that are waited for.
@@ -122,11 +108,8 @@ impl ActiveHandoff {
             snapshot_index,
             segments: vec![0; segments],
             bases: vec![base; segments],
-            secondaries: BTreeMap::new(),
-            primary_only: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             pulled: FxHashSet::default(),
-            left_out: FxHashSet::default(),
             next: snapshot_index.next(),
             wanted: FxHashSet::default(),
             unasked: VecDeque::new(),
@@ -145,7 +128,6 @@ impl ActiveHandoff {
                 pulled_keys: 0,
                 versions: 0,
                 bytes: 0,
-                secondary_bytes: 0,
                 is_done: false,
             }),
         }
@@ -153,10 +135,8 @@ impl ActiveHandoff {
 
     /// Carries over the progress made with an earlier cut, so that it is not transferred again.
     pub(crate) fn resume_from(&mut self, before: &ActiveHandoff) {
-        let count = before.segments.len() as u16;
-        let partial: BTreeSet<usize> = before.left_out.iter().map(|hash| hash.segment(count).index()).collect();
         for (segment, base) in self.bases.iter_mut().enumerate() {
-            let is_whole = before.segments[segment] >= END && !partial.contains(&segment);
+            let is_whole = before.segments[segment] >= END;
             *base = if is_whole { before.snapshot_index } else { before.bases[segment] };
         }
         if let (Some(report), Some(before)) = (&mut self.report, before.report) {
@@ -280,7 +260,6 @@ impl ActiveHandoff {
     fn keys_arrived(&mut self, hashes: &FxHashSet<KeyHash>, bytes: usize, now: u64) {
         for hash in hashes {
             self.wanted.remove(hash);
-            self.left_out.remove(hash);
             self.pulled.insert(*hash);
         }
         for request in &mut self.asked {
@@ -300,14 +279,14 @@ impl ActiveHandoff {
     pub(crate) fn has(&self, hash: KeyHash) -> bool {
         let segment = hash.segment(self.segments.len() as u16).index();
         let is_covered = self.segments.get(segment).is_some_and(|next| *next > u64::from(hash.digest()));
-        is_covered && !self.left_out.contains(&hash) || self.pulled.contains(&hash)
+        is_covered || self.pulled.contains(&hash)
     }
 
     pub(crate) fn is_whole(&self) -> bool {
-        self.left_out.is_empty() && self.segments.iter().all(|next| *next >= END)
+        self.segments.iter().all(|next| *next >= END)
     }
 
-    // ---- donors ----
+    // ---- the donor ----
 
     /// Returns for how long there has been no donor.
     pub(crate) fn ticks_without_donor(&self, now: u64) -> u64 {
@@ -326,103 +305,52 @@ impl ActiveHandoff {
 
     /// Stops fetching from a peer. Returns whether it was the donor.
     pub(crate) fn lose(&mut self, peer: ReplicaId) -> bool {
-        let was_donor = self.donor.take_if(|donor| *donor == peer).is_some();
-        if !was_donor {
-            self.lose_secondary(peer);
-        }
-        was_donor
+        self.donor.take_if(|donor| *donor == peer).is_some()
     }
 
-    pub(crate) fn is_secondary(&self, peer: ReplicaId) -> bool {
-        self.secondaries.contains_key(&peer)
-    }
-
-    /// Asks a peer to act as a secondary donor, unless it is the donor.
-    pub(crate) fn request_secondary(&self, cx: &mut Context, peer: ReplicaId) {
-        if self.donor.is_some_and(|donor| donor != peer) {
-            cx.send(peer, Handoff::AskSecondary { snapshot_index: self.snapshot_index });
-        }
-    }
-
-    /// Handles a secondary donor's offer to serve the versions written up to `snapshot_index` from its cut at
-    /// `instance`.
-    pub(crate) fn add_secondary(&mut self, from: ReplicaId, snapshot_index: Instance, instance: Instance) -> bool {
-        let is_near = (snapshot_index.get()..snapshot_index.get() + MAX_BEHIND).contains(&instance.get());
-        let is_wanted = self.snapshot_index == snapshot_index
-            && is_near
-            && self.donor.is_some_and(|donor| donor != from)
-            && self.secondaries.len() < MAX_SECONDARY_DONORS;
-        if is_wanted {
-            // Chunks requested from its previous cut will not arrive.
-            self.lose_secondary(from);
-            self.secondaries.insert(from, instance);
-            tracing::info!(peer = %from, %instance, "secondary donor joined the hand-off");
-        }
-        is_wanted
-    }
-
-    /// Tells the donor and the secondary donors to release their cuts.
-    pub(crate) fn release_donors(&self, cx: &mut Context) {
-        for (donor, instance) in self.all_donors() {
-            cx.send(donor, Handoff::Done { instance });
+    /// Tells the donor to release its cut.
+    pub(crate) fn release_donor(&self, cx: &mut Context) {
+        if let Some(donor) = self.donor {
+            cx.send(donor, Handoff::Done { instance: self.snapshot_index });
         }
     }
 
     /// Ends a complete hand-off, and returns its final report.
     pub(crate) fn finish(&self, cx: &mut Context) -> Option<HandoffReport> {
-        self.release_donors(cx);
+        self.release_donor(cx);
         let report = HandoffReport { is_done: true, ..self.report? };
         let ms = cx.options.tick.as_millis() as u64 * cx.now.saturating_sub(self.opened);
         tracing::info!(instance = %report.instance, ms, versions = report.versions, bytes = report.bytes, "hand-off complete");
         Some(report)
     }
 
-    /// Returns the donor, then the secondary donors, each with the instance of its cut.
-    fn all_donors(&self) -> Vec<(ReplicaId, Instance)> {
-        let donor = self.donor.map(|donor| (donor, self.snapshot_index));
-        let secondaries =
-            self.secondaries.iter().map(|(secondary, instance)| (*secondary, *instance)).filter(|_| donor.is_some());
-        donor.into_iter().chain(secondaries).collect()
-    }
-
-    /// Removes a secondary donor and forgets its chunks in flight.
-    fn lose_secondary(&mut self, secondary: ReplicaId) {
-        if self.secondaries.remove(&secondary).is_some() {
-            self.in_flight.retain(|_, request| request.peer != secondary);
-        }
-    }
-
-    /// Records that a message from `peer` is in flight, which postpones retries.
+    /// Records that a large message from `peer` is in flight. If that is the donor, retries are postponed.
     pub(crate) fn on_long_message(&mut self, peer: ReplicaId, now: u64) {
-        // The message may be unrelated, so a lost request is still retried eventually.
-        let may_come =
-            |request: &&mut ChunkRequest| request.peer == peer && now.saturating_sub(request.since) < LONG_TICKS;
-        self.in_flight.values_mut().filter(may_come).for_each(|request| request.heard = now);
-        if self.donor == Some(peer) {
-            self.heard = now;
-            let may_come = |request: &&mut KeyRequest| now.saturating_sub(request.since) < LONG_ANSWER_TICKS;
-            self.asked.iter_mut().filter(may_come).for_each(|request| request.heard = now);
+        if self.donor != Some(peer) {
+            return;
         }
+        self.heard = now;
+        // The message may be unrelated, so a lost request is still retried eventually.
+        let may_come = |request: &&mut ChunkRequest| now.saturating_sub(request.since) < LONG_TICKS;
+        self.in_flight.values_mut().filter(may_come).for_each(|request| request.heard = now);
+        let may_come = |request: &&mut KeyRequest| now.saturating_sub(request.since) < LONG_ANSWER_TICKS;
+        self.asked.iter_mut().filter(may_come).for_each(|request| request.heard = now);
     }
 
-    /// Records the response to a chunk request, with `bytes` bytes of versions. A donor answers in order, so the
+    /// Records the response to a chunk request, with `bytes` bytes of versions. The donor answers in order, so the
     /// requests behind this one are not late.
-    fn chunk_arrived(&mut self, cx: &mut Context, segment: u16, bytes: usize) {
-        let Some(ChunkRequest { peer, since, .. }) = self.in_flight.remove(&segment) else { return };
-        let behind = self.in_flight.values_mut().filter(|request| request.peer == peer && request.since >= since);
+    fn chunk_arrived(&mut self, cx: &mut Context, donor: ReplicaId, segment: u16, bytes: usize) {
+        let Some(ChunkRequest { since, .. }) = self.in_flight.remove(&segment) else { return };
+        let behind = self.in_flight.values_mut().filter(|request| request.since >= since);
         behind.for_each(|request| request.heard = cx.now);
         // Count a full chunk, because the next one may be full.
         let time = cx.elapsed();
-        cx.peers.link(peer).on_response(bytes.max(cx.options.handoff.part), time);
+        cx.peers.link(donor).on_response(bytes.max(cx.options.handoff.part), time);
     }
 
-    /// Queues timed-out requests again, and drops the secondary donors that failed to answer.
+    /// Queues timed-out requests again.
     fn forget_late(&mut self, now: u64) {
-        let late = |request: &ChunkRequest| now.saturating_sub(request.heard) >= RETRY_TICKS;
-        let all_donors: Vec<ReplicaId> =
-            self.in_flight.values().filter(|request| late(request)).map(|request| request.peer).collect();
-        self.in_flight.retain(|_, request| !late(request));
-        all_donors.into_iter().for_each(|peer| self.lose_secondary(peer));
+        self.in_flight.retain(|_, request| now.saturating_sub(request.heard) < RETRY_TICKS);
         self.end_requests(|request| now.saturating_sub(request.heard) >= RETRY_TICKS);
     }
 
@@ -438,55 +366,43 @@ impl ActiveHandoff {
         if let Some(donor) = self.donor.take_if(|_| now.saturating_sub(self.heard) >= DONOR_SILENCE_TICKS) {
             tracing::warn!(%donor, "hand-off donor timed out; trying another replica");
         }
-        // Send keep-alives during a long transfer or while the disk is full, so that donors keep their cuts pinned.
-        if now.is_multiple_of(RETRY_TICKS) && (!accepts_chunks || !self.in_flight.is_empty()) {
-            for (donor, instance) in self.all_donors() {
-                cx.send(donor, Handoff::PullKeys { instance, hashes: Vec::new() });
-            }
+        // Send keep-alives during a long transfer or while the disk is full, so that the donor keeps its cut pinned.
+        if let Some(donor) = self.donor
+            && now.is_multiple_of(RETRY_TICKS)
+            && (!accepts_chunks || !self.in_flight.is_empty())
+        {
+            cx.send(donor, Handoff::PullKeys { instance: self.snapshot_index, hashes: Vec::new() });
         }
     }
 
     /// Requests the keys that clients wait for, and some background chunks.
     pub(crate) fn pull(&mut self, cx: &mut Context, accepts_chunks: bool, has_answered: bool) {
-        let (Some(donor), now) = (self.donor, cx.now) else { return };
+        let (Some(donor), instance, now) = (self.donor, self.snapshot_index, cx.now) else { return };
         for hashes in self.next_to_ask(now) {
-            cx.send(donor, Handoff::PullKeys { instance: self.snapshot_index, hashes });
+            cx.send(donor, Handoff::PullKeys { instance, hashes });
         }
         // Background chunks would delay the first client requests, both here and on the donor.
         let may_begin = has_answered || now.saturating_sub(self.opened) >= FIRST_TICKS;
         if !may_begin || !accepts_chunks {
             return;
         }
-        let mut room = |peer| {
-            let window = cx.peers.link(peer).responses_in_window().clamp(self.window(now), MAX_CHUNKS);
-            window.saturating_sub(self.in_flight.values().filter(|request| request.peer == peer).count())
-        };
-        let mut donors: Vec<_> = self.all_donors().into_iter().map(|(peer, cut)| (room(peer), peer, cut)).collect();
+        let window = cx.peers.link(donor).responses_in_window().clamp(self.window(now), MAX_CHUNKS);
         for (number, next) in self.segments.iter().enumerate() {
             let segment = number as u16;
-            if donors.iter().all(|(room, ..)| *room == 0) {
+            if self.in_flight.len() >= window {
                 break;
             }
             if *next >= END || self.in_flight.contains_key(&segment) {
                 continue;
             }
-            // Pick the least loaded replica, preferring the primary donor.
-            let free = donors
-                .iter_mut()
-                .filter(|(room, peer, _)| *room > 0 && (*peer == donor || !self.primary_only.contains(&segment)));
-            let Some((room, peer, instance)) = free.min_by_key(|(room, ..)| Reverse(*room)) else { continue };
-            *room -= 1;
-            self.in_flight.insert(segment, ChunkRequest { peer: *peer, since: now, heard: now });
-            cx.send(
-                *peer,
-                Handoff::PullRange { instance: *instance, base: self.bases[number], segment, from: *next as u32 },
-            );
+            self.in_flight.insert(segment, ChunkRequest { since: now, heard: now });
+            cx.send(donor, Handoff::PullRange { instance, base: self.bases[number], segment, from: *next as u32 });
         }
     }
 
-    /// Returns how many chunks may be in flight per donor on a link without delay. Local clients may have to wait for
-    /// all of them, so the window is one while clients are active. That lowers throughput, so it applies only for a
-    /// limited time.
+    /// Returns how many chunks may be in flight on a link without delay. Local clients may have to wait for all of
+    /// them, so the window is one while clients are active. That lowers throughput, so it applies only for a limited
+    /// time.
     fn window(&self, now: u64) -> usize {
         let is_asked = now.saturating_sub(self.served) < QUIET_TICKS;
         if is_asked && now.saturating_sub(self.opened) < NARROW_WINDOW_TICKS { 1 } else { 2 }

@@ -65,10 +65,6 @@ impl DonorSearch {
         self.asked = None;
     }
 
-    pub(super) fn last_asked(&self) -> Option<ReplicaId> {
-        self.last_asked
-    }
-
     /// Returns the next peer in round-robin order after the one asked last.
     pub(super) fn next_peer(&self, peers: &Peers) -> Option<ReplicaId> {
         peers.next_after(self.last_asked, |_| true)

@@ -149,8 +149,8 @@ fn browser_shows_recovery_and_trouble() {
     browser.wait_until("document.images[0].naturalWidth > 0");
     cluster.kill9(3);
     browser.wait_until(&shows("state", "no answer"));
-    let (mut wire, mut random, mut value) = (cluster.wire(1), StdRng::seed_from_u64(1), vec![0; 70_000]);
-    // Enough batches for a hand-off, and enough bytes for two throttled donors to take five seconds.
+    let (mut wire, mut random, mut value) = (cluster.wire(1), StdRng::seed_from_u64(1), vec![0; 35_000]);
+    // Enough batches for a hand-off, and enough bytes for the throttled donor to take five seconds.
     for number in 0..1200 {
         random.fill_bytes(&mut value);
         assert_eq!(wire.insist(&[b"SET", format!("secret:{number}").as_bytes(), &value]), b"+OK\r\n");

@@ -24,7 +24,7 @@ use skink_engine::position::{Instance, Revision};
 
 /// Bytes of versions at which the donor stops answering a key request. The receiver then requests the remaining keys.
 pub(crate) const MAX_ANSWERS: usize = 1 << 20;
-/// Maximum number of outstanding chunk requests per donor and receiver.
+/// Maximum number of outstanding chunk requests per receiver.
 pub(crate) const MAX_CHUNKS: usize = 128;
 /// Bytes that precede a version's key.
 const HEAD_LEN: usize = 24;
@@ -87,19 +87,6 @@ pub enum Handoff {
         /// The instance of the cut.
         instance: Instance,
     },
-    /// Asks the recipient to act as a secondary donor.
-    AskSecondary {
-        /// The last instance in the primary donor's cut.
-        snapshot_index: Instance,
-    },
-    /// The sender acts as a secondary donor: it has pinned a cut and serves the versions written up to
-    /// `snapshot_index`.
-    SecondaryPinned {
-        /// The last instance in the primary donor's cut.
-        snapshot_index: Instance,
-        /// The last instance in the sender's cut.
-        instance: Instance,
-    },
     /// A chunk that, unlike [`Handoff::Range`], lists only changes. Unlisted keys are unchanged.
     Changes {
         /// The instance of the cut.
@@ -129,11 +116,7 @@ impl Handoff {
     pub(crate) fn is_for_donor(&self) -> bool {
         matches!(
             self,
-            Handoff::Ask { .. }
-                | Handoff::AskSecondary { .. }
-                | Handoff::PullKeys { .. }
-                | Handoff::PullRange { .. }
-                | Handoff::Done { .. }
+            Handoff::Ask { .. } | Handoff::PullKeys { .. } | Handoff::PullRange { .. } | Handoff::Done { .. }
         )
     }
 
@@ -157,7 +140,7 @@ impl Handoff {
     }
 }
 
-/// A chunk of a segment: a range of key digests. An empty range means that the sender cannot serve this segment.
+/// A chunk of a segment: a range of key digests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
     /// The segment.
@@ -168,8 +151,6 @@ pub struct Chunk {
     pub(crate) to: u64,
     /// Hashes of the unchanged keys.
     pub(crate) kept: Vec<u64>,
-    /// Hashes of the keys written after the primary donor's cut, which must be fetched from that donor.
-    pub(crate) left_out: Vec<u64>,
     /// Versions that are newer than the base.
     #[serde(skip)]
     pub(crate) versions: Versions,
@@ -289,13 +270,8 @@ pub(crate) fn samples() -> Vec<Handoff> {
         Handoff::PullKeys { instance, hashes: hashes.clone() },
         Handoff::Keys { instance, hashes: hashes.clone(), versions: versions.clone() },
         Handoff::PullRange { instance, base: earlier, segment: 255, from: 1 << 31 },
-        Handoff::Range {
-            instance,
-            part: Chunk { segment: 255, from: 0, to: 1 << 32, kept: hashes, left_out: vec![5], versions },
-        },
+        Handoff::Range { instance, part: Chunk { segment: 255, from: 0, to: 1 << 32, kept: hashes, versions } },
         Handoff::Done { instance },
-        Handoff::AskSecondary { snapshot_index: earlier },
-        Handoff::SecondaryPinned { snapshot_index: earlier, instance },
     ]
 }
 
@@ -311,7 +287,7 @@ pub(crate) fn sample_of_changes() -> Handoff {
         expires_at_ms: 300,
     });
     let (instance, versions) = (Instance::new(70_000).unwrap_or_default(), versions.finish());
-    let part = Chunk { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), left_out: vec![5], versions };
+    let part = Chunk { segment: 255, from: 0, to: 1 << 32, kept: Vec::new(), versions };
     Handoff::Changes {
         instance,
         part,

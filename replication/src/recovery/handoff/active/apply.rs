@@ -53,10 +53,10 @@ impl ActiveHandoff {
         let hashes: FxHashSet<KeyHash> = hashes.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         // A key that was requested twice is already present when the second response arrives.
         if hashes.iter().any(|hash| !self.wanted.contains(hash) && !self.has(*hash)) {
-            self.distrust(from);
+            self.distrust_donor();
             return Ok(());
         }
-        if self.adopt(&cx.engine, execution, from, versions, |hash| hashes.contains(&hash))?.is_none() {
+        if self.adopt(&cx.engine, execution, versions, |hash| hashes.contains(&hash))?.is_none() {
             return Ok(());
         }
         // Delete the local keys with these hashes that the donor does not have.
@@ -76,8 +76,7 @@ impl ActiveHandoff {
         Ok(())
     }
 
-    /// Applies a chunk from the cut at `instance` of the donor or a secondary donor. With `removals`, the chunk lists
-    /// only changes.
+    /// Applies the response to a chunk request. With `removals`, the chunk lists only changes.
     pub(crate) fn apply_chunk(
         &mut self,
         cx: &mut Context,
@@ -87,39 +86,23 @@ impl ActiveHandoff {
         chunk: &Chunk,
         removals: Option<&Removals>,
     ) -> Result<(), Fault> {
-        if !self.all_donors().contains(&(from, instance)) {
+        if self.donor != Some(from) || self.snapshot_index != instance {
             return Ok(());
         }
-        let is_donor = self.donor == Some(from);
-        if is_donor {
-            self.heard = cx.now;
-        }
+        self.heard = cx.now;
         let (segment, digests) = (SegmentId(chunk.segment), u64::from(chunk.from)..chunk.to);
         let is_next = self.segments.get(segment.index()) == Some(&digests.start);
-        if is_next && digests.is_empty() && !is_donor {
-            self.primary_only.insert(segment.0);
-            self.in_flight.remove(&segment.0);
-            cx.wake();
-            return Ok(());
-        }
         if !is_next || digests.is_empty() || digests.end > END {
             return Ok(());
         }
         let count = cx.engine.store().segment_count() as u16;
         let is_in = |hash: KeyHash| hash.segment(count) == segment && digests.contains(&u64::from(hash.digest()));
-        let left_out: FxHashSet<KeyHash> = chunk.left_out.iter().map(|hash| KeyHash::from_raw(*hash)).collect();
         let removed = removals.map_or(&[][..], |removals| &removals.removed);
-        if removed.len() > MAX_REMOVED
-            || !removed
-                .iter()
-                .map(|key| cx.engine.store().hash(key.as_key()))
-                .chain(left_out.iter().copied())
-                .all(is_in)
-        {
-            self.distrust(from);
+        if removed.len() > MAX_REMOVED || !removed.iter().all(|key| is_in(cx.engine.store().hash(key.as_key()))) {
+            self.distrust_donor();
             return Ok(());
         }
-        let Some(received) = self.adopt(&cx.engine, execution, from, &chunk.versions, is_in)? else {
+        let Some(received) = self.adopt(&cx.engine, execution, &chunk.versions, is_in)? else {
             // The chunk must be requested again.
             self.in_flight.remove(&segment.0);
             return Ok(());
@@ -128,22 +111,17 @@ impl ActiveHandoff {
             Some(removals) => {
                 Some(Settled { gone: self.still_here(&cx.engine, removed)?, end: digests.end, keys: removals.keys })
             }
-            None => self.compare(&cx.engine, segment, digests, received, &chunk.kept, &left_out)?,
+            None => self.compare(&cx.engine, segment, digests, received, &chunk.kept)?,
         };
         let Some(Settled { gone, end, keys }) = settled else { return Ok(()) };
         if !self.delete(&cx.engine, execution, &gone)? {
             return Ok(());
         }
         self.segments[segment.index()] = end;
-        self.chunk_arrived(cx, segment.0, chunk.versions.len());
-        let is_missing = |hash: &&KeyHash| u64::from(hash.digest()) < end && !self.pulled.contains(hash);
-        let left_out: Vec<KeyHash> = left_out.iter().filter(is_missing).copied().collect();
-        self.left_out.extend(&left_out);
-        self.require(left_out);
+        self.chunk_arrived(cx, from, segment.0, chunk.versions.len());
         if let Some(report) = &mut self.report {
             report.keys = report.keys.saturating_add(keys);
             report.segments.0 += u64::from(end >= END);
-            report.secondary_bytes += if is_donor { 0 } else { chunk.versions.len() as u64 };
         }
         cx.wake();
         Ok(())
@@ -154,7 +132,6 @@ impl ActiveHandoff {
         &mut self,
         engine: &Engine,
         execution: &mut Execution,
-        from: ReplicaId,
         versions: &Versions,
         is_expected: impl Fn(KeyHash) -> bool,
     ) -> Result<Option<FxHashMap<KeyHash, u64>>, Fault> {
@@ -174,7 +151,7 @@ impl ActiveHandoff {
                     && is_expected(engine.store().hash(version.key))
             };
             let Some(version) = version.filter(is_valid) else {
-                self.distrust(from);
+                self.distrust_donor();
                 return Ok(None);
             };
             if !execution.check_space(engine.store().handoff_receiver().adopt(&version))? {
@@ -190,10 +167,11 @@ impl ActiveHandoff {
         Ok(Some(received))
     }
 
-    /// Drops a donor or secondary donor that sent an invalid response.
-    fn distrust(&mut self, donor: ReplicaId) {
-        tracing::error!(%donor, "hand-off donor sent unexpected data; trying another replica");
-        self.lose(donor);
+    /// Drops the donor after an invalid response.
+    fn distrust_donor(&mut self) {
+        if let Some(donor) = self.donor.take() {
+            tracing::error!(%donor, "hand-off donor sent unexpected data; trying another replica");
+        }
     }
 
     /// Returns those of `removed` that exist locally and were not written after the cut.
@@ -221,7 +199,6 @@ impl ActiveHandoff {
         digests: Range<u64>,
         mut known: FxHashMap<KeyHash, u64>,
         kept: &[u64],
-        left_out: &FxHashSet<KeyHash>,
     ) -> Result<Option<Settled>, Fault> {
         for hash in kept {
             *known.entry(KeyHash::from_raw(*hash)).or_default() += 1;
@@ -234,8 +211,6 @@ impl ActiveHandoff {
             MAX_LOOKED_AT,
             self.snapshot_index,
             &mut |hash, key| match key {
-                // All keys with this hash are fetched from the donor.
-                _ if left_out.contains(&hash) => {}
                 None => drop(newer.insert(hash)),
                 Some(key) => {
                     older.push(hash);
@@ -255,7 +230,7 @@ impl ActiveHandoff {
             self.require(doubtful);
             return Ok(None);
         }
-        let keys = known.keys().chain(left_out).filter(|hash| u64::from(hash.digest()) < end).count() as u64;
+        let keys = known.keys().filter(|hash| u64::from(hash.digest()) < end).count() as u64;
         Ok(Some(Settled { gone, end, keys }))
     }
 

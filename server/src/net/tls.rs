@@ -10,7 +10,7 @@ use thiserror::Error;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
@@ -215,7 +215,12 @@ fn read(paths: &[PathBuf], files: &mut FileContents) -> Result<Loaded, Certifica
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_client_cert_verifier(clients).with_single_cert(certificates.clone(), private));
     let files = || Certificate { chain: chain.clone(), key: key.clone() };
-    let config = config.map_err(|source| CertificateError::Unusable { files: files(), source })?;
+    let mut config = config.map_err(|source| CertificateError::Unusable { files: files(), source })?;
+    if !client_ca.is_empty() {
+        // A resumed session verifies no certificate, so it would outlive one that expires.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     Ok(Loaded { config: Arc::new(config), chain: certificates, not_after })
 }
 

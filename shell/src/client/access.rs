@@ -3,6 +3,7 @@
 use super::servers::Endpoint;
 use crate::client::secret::{self, SecretError};
 use clap::Args;
+use rustls::client::Resumption;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -115,24 +116,32 @@ fn trust(arguments: &AccessArguments) -> Result<ClientConfig, AccessError> {
         Some(path) => AccessError::Certificates { path: path.clone(), what: what.to_string() },
         None => AccessError::SystemRoots(what.to_string()),
     };
-    let named = arguments.tls_ca.as_deref().map(read_certificates).transpose()?.unwrap_or_default();
+    let listed = arguments.tls_ca.as_deref().map(read_certificates).transpose()?.unwrap_or_default();
     let mut authorities = RootCertStore::empty();
-    for certificate in &named {
+    for certificate in &listed {
         authorities.add(certificate.clone()).map_err(|error| wrong(&error))?;
     }
-    if named.is_empty() {
+    if listed.is_empty() {
         authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
-    let trusted = Trusted::new(named, authorities).map_err(|error| wrong(&error))?;
+    let trusted = Trusted::new(listed, authorities).map_err(|error| wrong(&error))?;
     let builder =
         ClientConfig::builder_with_provider(skink_server::cryptography()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| wrong(&error))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(trusted));
-    let Some(certificate) = &arguments.tls_cert else { return Ok(builder.with_no_client_auth()) };
-    let (chain, key_file) = (read_certificates(certificate)?, arguments.tls_key.as_ref().unwrap_or(certificate));
-    let wrong_key = |what: &dyn Display| AccessError::Key { path: key_file.clone(), what: what.to_string() };
-    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| wrong_key(&error))?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| wrong_key(&error))
+    let mut config = match &arguments.tls_cert {
+        None => builder.with_no_client_auth(),
+        Some(certificate) => {
+            let (chain, key_file) =
+                (read_certificates(certificate)?, arguments.tls_key.as_ref().unwrap_or(certificate));
+            let wrong_key = |what: &dyn Display| AccessError::Key { path: key_file.clone(), what: what.to_string() };
+            let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| wrong_key(&error))?;
+            builder.with_client_auth_cert(chain, key).map_err(|error| wrong_key(&error))?
+        }
+    };
+    // A resumed session verifies no certificate, so it would outlive one that expires.
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 /// Reads a PEM file with at least one certificate.

@@ -1,7 +1,8 @@
 //! Client connection errors.
 
 use super::{DEFAULT_ADDRESS, DecodeError};
-use rustls::{AlertDescription, CertificateError};
+use rustls::AlertDescription;
+use skink_server::Trusted;
 use std::io;
 use thiserror::Error;
 
@@ -146,17 +147,12 @@ pub(super) fn client_certificate_advice(error: &io::Error) -> Option<&'static st
 }
 
 /// Suggests a fix for a failed TLS handshake.
-fn handshake_advice(error: &io::Error) -> &'static str {
+fn handshake_advice(error: &io::Error) -> String {
     if let Some(advice) = client_certificate_advice(error) {
-        return advice;
+        return advice.into();
     }
     match tls_error(error) {
-        Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-            "connect with a name that the certificate has, or issue one for this name with `skink certs --host`"
-        }
-        Some(rustls::Error::InvalidCertificate(_)) => {
-            "--tls-ca must name the server's certificate, or that of the authority that signed it"
-        }
-        _ => "the server may have no certificate (--tls-cert) or may still be starting; check its log",
+        Some(rustls::Error::InvalidCertificate(defect)) => Trusted::advice(defect, "--tls-ca"),
+        _ => "the server may have no certificate (--tls-cert) or may still be starting; check its log".into(),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::config::ShardAccess;
 use crate::net::tls::CertificateError;
-use crate::net::trust;
+use crate::net::trust::{self, Trusted};
 use crate::redis::quote;
 use crate::resp::{ProtocolVersion, ReplyWriter};
 use crate::util::hot_reload::{FileContents, HotReloaded};
@@ -17,8 +17,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, ClientConfig};
 
 /// Time to connect and log in, and again for the first report. It exceeds the second for which a server may delay a
 /// login after wrong passwords.
@@ -97,7 +97,7 @@ impl Connector {
                 None => Box::new(socket),
                 Some(config) => {
                     let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
-                    Box::new(TlsConnector::from(config.get()).connect(name, socket).await?)
+                    Box::new(TlsConnector::from(config.get()).connect(name, socket).await.map_err(with_advice)?)
                 }
             };
             let mut link = Link { stream: BufReader::new(stream), timeout: OPEN_TIMEOUT };
@@ -107,6 +107,16 @@ impl Connector {
             Ok(link)
         };
         timeout(OPEN_TIMEOUT, opening).await.map_err(|_| io::ErrorKind::TimedOut)?
+    }
+}
+
+/// Adds advice to the error of a handshake in which the server's certificate was refused.
+fn with_advice(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|source| source.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(defect)) => {
+            io::Error::other(format!("{error}; {}", Trusted::advice(defect, "--shard-ca")))
+        }
+        _ => error,
     }
 }
 

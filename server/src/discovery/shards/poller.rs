@@ -13,8 +13,8 @@ use std::time::Duration;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest pause after all members have failed. More frequent wrong passwords would delay other clients' logins.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum length of one member's error, in characters.
-const MAX_ERROR_LEN: usize = 200;
+/// Maximum length of one member's error, in characters. A refused certificate takes about 300, with the advice.
+const MAX_ERROR_LEN: usize = 400;
 
 /// The result of a poll.
 pub(super) enum Outcome {

@@ -271,7 +271,7 @@ fn polls_use_tls_and_a_user_with_one_command() {
     let wait_for_log = |server: &Server, text| wait_until(text, || server.log().contains(text), || server.log());
     let high = start("high", &high, &authorities[1]);
     let mut low = start("low", &low, &authorities[0]);
-    wait_for_log(&low, "invalid peer certificate");
+    wait_for_log(&low, "--shard-ca must name the server's certificate");
     fs::write(&bundle, cas.concat()).unwrap();
     // The log repeats a failure only every ten seconds.
     low.kill9();

@@ -1,6 +1,7 @@
 //! TLS with the shell, with long pipelines, and with incomplete handshakes.
 
 use super::{PASSWORD, all_are_gone, secret};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, date_time_ymd};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use skink_tests::wire::request;
@@ -75,6 +76,39 @@ fn shell_verifies_server_and_authenticates() {
     secret(folder.path(), "certificate", &format!("{certificate}{key}"));
     assert_eq!(said(&[password(), ("--tls-ca", other)]), "3\n");
     assert!(said(&[password(), ("--tls-ca", before)]).contains("--tls-ca must name the server's certificate"));
+}
+
+#[test]
+fn listed_certificate_is_checked_for_dates_and_name() {
+    let _watchdog = Watchdog::minutes(5, "listed_certificate_is_checked_for_dates_and_name");
+    let (server, folder) = start();
+    let (valid, other_name) = ((2000, 4000), "connect with a name that the certificate has");
+    // The alternative names, the common name, the years of validity, and what the shell says.
+    let cases: [(&[&str], _, _, _); 7] = [
+        (&["localhost"], "elsewhere.example", valid, "PONG"),
+        (&["localhost"], "localhost", (2000, 2001), "renew the server's certificate"),
+        (&["localhost"], "localhost", (3999, 4000), "check the clocks"),
+        (&["elsewhere.example"], "localhost", valid, other_name),
+        (&[], "LocalHost", valid, "PONG"),
+        (&[], "localhost", (2000, 2001), "renew the server's certificate"),
+        (&[], "elsewhere.example", valid, other_name),
+    ];
+    // `openssl req -x509` marks its certificates as CAs.
+    for is_ca in [IsCa::NoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
+        for (names, common_name, (from, until), expected) in cases {
+            let mut parameters = CertificateParams::new(Vec::from_iter(names.iter().map(ToString::to_string))).unwrap();
+            parameters.distinguished_name.push(DnType::CommonName, common_name);
+            (parameters.not_before, parameters.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
+            parameters.is_ca = is_ca;
+            let key = KeyPair::generate().unwrap();
+            let pem = parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+            let listed = secret(folder.path(), "certificate", &pem);
+            let access = [("--password-file", folder.path().join("passwords")), ("--tls-ca", listed)];
+            let output = shell(&server, &access, "PING");
+            let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(said.contains(expected), "{names:?}, CN={common_name}, {from} to {until}, {is_ca:?}: {said}");
+        }
+    }
 }
 
 fn connect(server: &Server, folder: &Path) -> StreamOwned<ClientConnection, TcpStream> {

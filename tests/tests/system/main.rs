@@ -30,6 +30,8 @@ mod larger_than_memory;
 #[cfg(feature = "second-tier")]
 mod notifications;
 #[cfg(feature = "second-tier")]
+mod old_release;
+#[cfg(feature = "second-tier")]
 mod pace;
 #[cfg(feature = "second-tier")]
 mod packaging;

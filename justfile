@@ -14,6 +14,10 @@ test:
 test-all:
     .ci/run tests libraries checkers
 
+# Regenerate the golden files, the golden trace and docs/reference/commands.md, after a deliberate change.
+golden:
+    SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --lib --test integration --test system -- golden command_reference
+
 # Build the documentation as a book in target/book/html, and check its links. Requires mdBook 0.5 and lychee.
 book:
     docs/book/build

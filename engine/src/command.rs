@@ -12,7 +12,7 @@
 //! | `evaluation` | What both read and write through: views, limits, effects and transactions |
 //!
 //! The other modules are the vocabulary that these three share with their callers: descriptions, replies, ranges,
-//! patterns, notifications, sizes, settings and versions.
+//! patterns, notifications, sizes and settings.
 //!
 //! Evaluation reads no clock, uses no randomness and does not depend on hash map order, so replicas that execute the
 //! same commands in the same order reach the same state (invariant E2). All effects are known before the first is
@@ -37,7 +37,6 @@ mod reply;
 mod settings;
 mod shard_state;
 mod sizes;
-mod version;
 
 #[cfg(test)]
 mod tests;
@@ -87,17 +86,14 @@ pub use shard_state::{EndedSplits, ShardChange, ShardState, SplitId, SplitStep};
 pub(crate) use sizes::CHUNK_LEN;
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, MAX_CHANNEL_LEN, MAX_DRAFT_MEMORY, MAX_EFFECTS,
-    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_V7_KEY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
-    max_entry_len, max_member_len,
+    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, max_entry_len,
+    max_member_len,
 };
 pub(crate) use tree::{CheckError, OpenTrees, ResidentTrees, check_collection};
 pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
-pub(crate) use version::AtomicVersion;
-pub use version::{
-    ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6, NotFinalized, RESTORE_ADVICE, Since, UnsupportedVersion,
-};
 
 use crate::key::Space;
+use crate::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 /// One operation on the state. Converting an action into a command puts it in database 0.

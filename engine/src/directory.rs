@@ -29,13 +29,12 @@ mod set_aside;
 
 pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
-use crate::command::{ClusterVersion, NEEDS_VERSION_6, UnsupportedVersion};
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
-use crate::files::page;
-use crate::position::Instance;
+use crate::files::page::{self, PageError};
+use crate::version::ClusterVersion;
 use crate::wal::{LogFiles, LogOptions};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -43,10 +42,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKDIR";
-/// The version of a shard's `FORMAT`, which ends with its slots.
-const VERSION: u32 = 3;
-/// The version of any other `FORMAT`.
-const VERSION_WITHOUT_SLOTS: u32 = 2;
 /// Replaces [`MAGIC`] in a hard-link copy that was made while the original was in use.
 pub(crate) const LINKED_IN_USE: &[u8; 8] = b"SKINKLNK";
 const FOLDERS: [&str; 5] = ["catalog", "segments", "images", "checkpoints", "log"];
@@ -102,8 +97,6 @@ pub struct Format {
     pub log_file_len: u64,
     /// The highest cluster version known to be decided. A release that lacks it refuses the directory.
     pub version: ClusterVersion,
-    /// The checkpoint at which release 0.3.0 took the directory over from 0.2.0, or 0. Only release 0.4.0 uses it.
-    pub upgraded_at: Instance,
 }
 
 /// A handle to a data directory, usually holding its lock.
@@ -133,7 +126,8 @@ impl Directory {
     /// Locks a data directory, creating the folder if necessary. Also returns its format, unless the directory is new.
     ///
     /// # Errors
-    /// Fails if another process holds the lock, if the folder is not writable, or if it contains foreign files.
+    /// Fails if another process holds the lock, if the folder is not writable, if it contains foreign files, or if
+    /// it needs another release.
     pub fn take(environment: &Environment, root: &Path) -> Result<(Directory, Option<Format>), Fault> {
         let disk = &environment.disk;
         let denied = |error: io::Error| match error.kind() {
@@ -166,6 +160,7 @@ impl Directory {
             Err(error) => return Err(denied(error)),
         }
         let names = disk.list(root).map_err(denied)?;
+        Directory::at(root).check_release(environment)?;
         if let Some(path) = names.iter().map(|name| root.join(name)).find(|path| redis_files::has_redis_name(path)) {
             return Err(refused(format!("{}. {}", refuse_foreign(&path), redis_files::IMPORT_ADVICE)));
         }
@@ -277,41 +272,30 @@ impl Directory {
                 self.root.display()
             )));
         }
-        let found = page::version_of(MAGIC, &bytes);
-        if found == Some(1) {
-            return Err(Fault::Incompatible(format!(
-                "{} was written by skink 0.2.0, and is unchanged; an upgrade cannot skip a release, so upgrade it to \
-                 skink 0.3.0 first, as the deployment guide of that release describes",
-                self.root.display()
-            )));
-        }
-        // Decode the version as a number, so that an unsupported one is not mistaken for corruption.
-        type Fields = (Stage, u64, Shape, u64, u16, Instance);
-        let decoded: Result<(Fields, _), Fault> = match found {
-            Some(format @ VERSION_WITHOUT_SLOTS) => page::decode_version(MAGIC, format, &bytes)
-                .map(|(fields, _)| (fields, None))
-                .map_err(|what| Fault::corrupt(&path, 0, what)),
-            _ => page::decode_version(MAGIC, VERSION, &bytes)
-                .map(|((fields, slots), _)| (fields, Some(slots)))
-                .map_err(|what| Fault::undecodable(&path, found, VERSION, what)),
-        };
-        let ((stage, directory, shape, log_file_len, version, upgraded_at), slots) = decoded?;
-        let version = ClusterVersion::try_from(version).map_err(|release| match release {
-            UnsupportedVersion::Older(_) => self.outdated(),
-            UnsupportedVersion::Newer(_) => {
-                Fault::Incompatible(format!("{} was written by {release}: use that release", path.display()))
-            }
+        let unsupported = |release| Fault::unsupported(&self.root, release);
+        let format: Format = page::decode(MAGIC, &bytes).map_err(|error| match error {
+            PageError::Unsupported(release) => unsupported(release),
+            PageError::Corrupt(what) => Fault::corrupt(&path, 0, what),
         })?;
-        Ok(Format { stage, directory, shape: Shape { slots, ..shape }, log_file_len, version, upgraded_at })
+        format.version.within(environment.supported_version).map_err(unsupported)?;
+        Ok(format)
     }
 
-    /// Returns the error for a directory whose newest checkpoint is at cluster version 6.
-    pub fn outdated(&self) -> Fault {
-        Fault::Incompatible(format!(
-            "{} {NEEDS_VERSION_6}, and is unchanged; start it with skink 0.4.0, run `skink upgrade --finalize` of that \
-             release, send this server CHECKPOINT, and stop it",
-            self.root.display()
-        ))
+    /// Refuses a directory that needs another release. It writes nothing, so that release can still open the directory.
+    /// Any other problem is left for a later step to report.
+    ///
+    /// # Errors
+    /// Returns [`Fault::Incompatible`].
+    pub fn check_release(&self, environment: &Environment) -> Result<(), Fault> {
+        // A replica that waits for its peers has only a label.
+        let read = self.read_format(environment).map(drop).or_else(|fault| match fault {
+            Fault::Incompatible(_) => Err(fault),
+            _ => label::read(environment, &self.root).map(drop),
+        });
+        match read {
+            Err(fault @ Fault::Incompatible(_)) => Err(fault),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the error for a directory whose restore did not finish.
@@ -349,10 +333,7 @@ impl Directory {
     /// # Errors
     /// Fails on an IO error.
     pub fn write_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
-        let bytes = match format.shape.slots {
-            Some(slots) => page::encode_version(MAGIC, VERSION, &(format, slots)),
-            None => page::encode_version(MAGIC, VERSION_WITHOUT_SLOTS, format),
-        };
+        let bytes = page::encode_at(MAGIC, format.version, format);
         files::write_atomically(environment.disk.as_ref(), &self.format(), &bytes)
     }
 
@@ -570,7 +551,7 @@ impl Directory {
         self.root.join(WAL_INDEX)
     }
 
-    /// Returns the path of the WAL's watermark. It is in the catalog's folder, where release 0.4.0 ignores it.
+    /// Returns the path of the WAL's watermark.
     pub fn watermark(&self) -> PathBuf {
         self.catalog().join("watermark")
     }

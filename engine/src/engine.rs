@@ -66,12 +66,13 @@ pub use restore::{
 };
 
 use crate::backup::archive::Archive;
-use crate::command::{ClusterVersion, Command, NotFinalized};
+use crate::command::Command;
 use crate::directory::catalog::Catalog;
 use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::key::slot::SlotSet;
+use crate::version::{ClusterVersion, NotFinalized};
 use crate::wal::LogFiles;
 use std::sync::{Arc, OnceLock};
 
@@ -187,13 +188,22 @@ impl Engine {
         self.data.decided_version()
     }
 
+    /// Returns the newest cluster version that this release supports.
+    #[inline]
+    pub fn supported_version(&self) -> ClusterVersion {
+        self.data.environment.supported_version
+    }
+
+    /// Returns whether the cluster has decided on the newest version that this release supports.
+    #[inline]
+    pub fn is_finalized(&self) -> bool {
+        self.decided_version() >= self.supported_version()
+    }
+
     /// Checks that the decided version has a client's command.
     #[inline]
     pub fn check_version(&self, command: &Command) -> Result<(), NotFinalized> {
-        match self.decided_version() {
-            ClusterVersion::NEWEST => Ok(()),
-            version => version.allow(command.since()),
-        }
+        if self.is_finalized() { Ok(()) } else { self.decided_version().allow(command.since()) }
     }
 
     /// Durably records that a cluster version is decided, so that releases without it refuse the data directory.

@@ -17,6 +17,7 @@ pub use buffer::BlockBuffer;
 pub use limits::Limits;
 pub use real::{RealDisk, SystemClock};
 
+use crate::version::ClusterVersion;
 use map::{Appender, PrivateBytes};
 use std::io;
 use std::ops::Range;
@@ -173,7 +174,7 @@ pub trait Clock: Send + Sync + 'static {
     }
 }
 
-/// The disk, clock and random source that the engine uses.
+/// The disk, clock and random source that the engine uses, and the release that it acts as.
 #[derive(Clone)]
 pub struct Environment {
     /// The disk.
@@ -182,12 +183,19 @@ pub struct Environment {
     pub clock: Arc<dyn Clock>,
     /// Source of random numbers for identities and seeds.
     pub random: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// The newest supported cluster version. In tests, replicas of different releases share a process.
+    pub supported_version: ClusterVersion,
 }
 
 impl Environment {
     /// Returns the operating system's environment.
     pub fn real() -> Environment {
-        Environment { disk: Arc::new(RealDisk), clock: Arc::new(SystemClock), random: Arc::new(rand::random::<u64>) }
+        Environment {
+            disk: Arc::new(RealDisk),
+            clock: Arc::new(SystemClock),
+            random: Arc::new(rand::random::<u64>),
+            supported_version: ClusterVersion::supported(),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! a reply instead ([`CommandError`](crate::command::CommandError)).
 
 use crate::key::KeyBuf;
+use crate::version::UnsupportedVersion;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -114,15 +115,10 @@ impl Fault {
         Fault::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
     }
 
-    /// Creates the fault for a file that cannot be decoded. `found` is its format version, if it is intact. A file of
-    /// another version is refused: treating it as corrupt and skipping it would roll back the state.
-    pub(crate) fn undecodable(path: &Path, found: Option<u32>, supported: u32, what: String) -> Fault {
-        let writer = match found {
-            Some(found) if found > supported => "a newer",
-            Some(found) if found < supported => "an older",
-            _ => return Fault::corrupt(path, 0, what),
-        };
-        Fault::Incompatible(format!("{} was written by {writer} version of skink: {what}", path.display()))
+    /// Creates the fault for a directory or file that another release wrote.
+    pub fn unsupported(path: &Path, release: UnsupportedVersion) -> Fault {
+        let (path, advice) = (path.display(), release.advice());
+        Fault::Incompatible(format!("{path} was written by {release}, and is unchanged; {advice}"))
     }
 
     /// Returns the message without the advice that follows its first semicolon, for callers that give their own.

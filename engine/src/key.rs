@@ -161,7 +161,7 @@ pub enum ValueType {
     Hash = 4,
     /// An append-only log of entries.
     Stream = 5,
-    /// A long byte string that is stored in a tree, from cluster version 8. Replies [show](ValueType::shown) a string.
+    /// A long byte string that is stored in a tree. Replies [show](ValueType::shown) a string.
     ChunkedString = 6,
 }
 

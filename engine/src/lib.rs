@@ -22,6 +22,7 @@
 //! | `files` | Atomic writes, grouped syncs and header pages |
 //! | [`error`], [`key`], [`position`] | Faults; key hashes; positions in the log |
 //! | [`env`](mod@env) | Real and simulated disks and clocks |
+//! | [`version`] | Cluster versions |
 //!
 //! # Example
 //!
@@ -66,6 +67,7 @@ mod segment;
 mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod version;
 pub mod wal;
 
 pub use segment::{SegmentCut, SpaceCount, SpaceCounts, Totals};

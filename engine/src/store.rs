@@ -88,11 +88,6 @@ pub struct Store {
     collection_work: AtomicU64,
 }
 
-/// Returns the settings of a checkpoint's state. Nothing executes on a placeholder, so any will do for that.
-fn settings_of(manifest: &Manifest) -> Settings {
-    manifest.settings.unwrap_or(Settings::at(manifest.min_version()))
-}
-
 impl Store {
     /// Creates the store at a checkpoint, with no segment installed. New files are numbered from `next_generation`.
     pub(crate) fn new(
@@ -101,7 +96,7 @@ impl Store {
         manifest: &Manifest,
         next_generation: Generation,
     ) -> Store {
-        let (cuts, settings) = (manifest.segments.iter().enumerate(), settings_of(manifest));
+        let (cuts, settings) = (manifest.segments.iter().enumerate(), manifest.settings);
         Store {
             data,
             deferral_limit: DeferralLimit::new(manifest.segments.len()),
@@ -426,7 +421,7 @@ impl Store {
         }
         let replaced = self.layout.mark_referenced();
         self.layout.clear_cuts();
-        self.set_settings(settings_of(manifest));
+        self.set_settings(manifest.settings);
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held));
         self.resident_trees.clear();

@@ -16,11 +16,12 @@ use crate::types::metrics::{Lap, Stopwatch};
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{self, ClusterVersion, Command, Reply, ScriptId, Since};
+use skink_engine::command::{self, Command, Reply, ScriptId};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Revision;
+use skink_engine::version::{ClusterVersion, Since};
 use thiserror::Error;
 
 /// Maximum number of commands in a batch.
@@ -149,9 +150,7 @@ impl From<PayloadError> for Fault {
 pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     let fail = |what: String| PayloadError(what);
     let (tag, body) = postcard::take_from_bytes::<u16>(payload).map_err(|error| fail(error.to_string()))?;
-    if tag / 2 != Since::Always as u16 {
-        ClusterVersion::try_from(tag / 2).map_err(|release| fail(format!("it holds commands of {release}")))?;
-    }
+    ClusterVersion::try_from(tag / 2).map_err(|release| fail(format!("it holds commands of {release}")))?;
     if tag.is_multiple_of(2) {
         return decode_plain(&payload.slice(payload.len() - body.len()..));
     }
@@ -285,9 +284,10 @@ mod tests {
     use super::{BatchEncoder, Content, Digests, Fault, Header, LocalCommand, decode, extend};
     use crate::types::header::BatchId;
     use proptest::prelude::*;
-    use skink_engine::command::{Action, ClusterVersion, Command, DatabaseCommand};
+    use skink_engine::command::{Action, Command, DatabaseCommand};
     use skink_engine::key::KeyHash;
     use skink_engine::testing::strategies;
+    use skink_engine::version::ClusterVersion;
 
     /// The tag of an uncompressed payload whose commands every cluster version has.
     const PLAIN: u16 = 12;
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn unknown_version_or_command_is_not_corruption() {
         for (tag, says) in
-            [(0, "an older version"), (1, "an older version"), (2000, "version 1000"), (PLAIN, "version of skink")]
+            [(0, "0.5.0 or older"), (17, "0.5.0 or older"), (2000, "version 1000"), (PLAIN, "version of skink")]
         {
             let payload = extend(Vec::new(), &(tag, 1_u32, [u32::MAX; 4]));
             let (payload_len, payload_crc) = (payload.len() as u32, crc32fast::hash(&payload));
@@ -319,8 +319,8 @@ mod tests {
     #[test]
     fn payload_has_highest_version_of_its_commands() {
         let old = Command::from(DatabaseCommand::FlushAll);
-        let new = Command::from(Action::Finalize(ClusterVersion::V7));
-        for (commands, tag) in [(vec![old.clone()], 12), (vec![old.clone(), new, old], 14)] {
+        let new = Command::from(Action::Finalize(ClusterVersion::Next));
+        for (commands, tag) in [(vec![old.clone()], 18), (vec![old.clone(), new, old], 20)] {
             let (_, payload) = BatchEncoder::default().encode(&ordered(&commands), |key| KeyHash::of(key, 1));
             assert_eq!((payload[0], decode(&payload).unwrap()), (tag, commands));
         }

@@ -93,16 +93,9 @@ impl Core {
         self.execution.backlog().is_heavy() && !self.execution.is_standalone_replay_complete(&self.ordering)
     }
 
-    /// Returns the first instance after which this replica can execute the log, as far as it knows.
-    pub(crate) fn initial_instance(&self) -> Instance {
-        let start = self.configuration().start();
-        if self.execution.awaits_state() { start.max(Instance::ZERO.next()) } else { start }
-    }
-
-    /// Returns whether the state up to the [initial instance](Core::initial_instance) is missing, as on a newly added
-    /// replica.
+    /// Returns whether the state up to the start of the configuration is missing, as on a newly added replica.
     pub(crate) fn lacks_initial_state(&self) -> bool {
-        self.executed() < self.initial_instance() && !self.execution.has_next()
+        self.executed() < self.configuration().start() && !self.execution.has_next()
     }
 
     /// Returns whether the node is stalled on a full disk. It then takes no part in the cluster, and the runtime should

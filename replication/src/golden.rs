@@ -1,6 +1,6 @@
 //! Golden-file checks for encodings that other releases write to disk or send over the network.
 //!
-//! `tests/integration/golden.rs` does the same for public types. `SKINK_REGENERATE_GOLDEN=1` rewrites the files.
+//! `tests/integration/golden.rs` does the same for public types. `just golden` rewrites the files.
 
 use std::fmt::Debug;
 use std::fs;
@@ -19,7 +19,7 @@ pub(crate) fn check(file: &str, encoded: &[(String, Vec<u8>)]) {
     }
     let golden = fs::read_to_string(&path).unwrap();
     for (line, golden) in lines.iter().zip(golden.lines()) {
-        assert_eq!(line.trim_end(), golden, "a change of {file} is a new version: see docs/reference/formats.md");
+        assert_eq!(line.trim_end(), golden, "{file} has changed: see docs/reference/formats.md");
     }
     assert_eq!(lines.len(), golden.lines().count(), "lines of {file}");
 }

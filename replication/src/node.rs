@@ -79,7 +79,7 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Action, ClusterVersion, Command, EventClass, KeyspaceCommand};
+use skink_engine::command::{Action, Command, EventClass, KeyspaceCommand};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
 use skink_engine::key::{KeyBuf, SegmentId};
@@ -132,14 +132,10 @@ impl Node {
         };
         let metadata = OrderingMetadata::decode(encoded).map_err(Fault::Refused)?;
         let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
-        let is_placeholder = manifest.settings.is_none() && fast_forward.is_none();
         let log_position = fast_forward.as_ref().map(|(_, log_position)| *log_position);
         let start = StartPoint { progress: &progress, metadata, log_position };
         let ordering = Ordering::open(&cx, opened, catalog, membership, start)?;
         let mut core = Core::new(cx, ordering, progress);
-        if is_placeholder {
-            core.execution.await_state();
-        }
         let mut health = Health::default();
         if !corruption::can_repair(&core) {
             is_complete?;
@@ -615,7 +611,7 @@ impl Node {
     /// this replica has recorded that version, or on failure.
     pub fn finalize_upgrade(&mut self, reply: BatchReply) {
         let Core { cx, ordering, .. } = &mut self.core;
-        if cx.engine.decided_version() == ClusterVersion::NEWEST {
+        if cx.engine.is_finalized() {
             return cx.emit(Output::Answer(reply, Ok(Vec::new())));
         }
         if let Err(refusal) = upgrade::check_members(cx, ordering.configuration()) {
@@ -624,7 +620,7 @@ impl Node {
         if let Err(fault) = cx.engine.disk_space().check_disk_space(true) {
             return cx.emit(Output::Answer(reply, Err(Refusal::DiskFull(fault.to_string()).into())));
         }
-        let batch = ordering.own_batch(cx, vec![Action::Finalize(ClusterVersion::NEWEST).into()]);
+        let batch = ordering.own_batch(cx, vec![Action::Finalize(cx.engine.supported_version()).into()]);
         self.admit(OWN_PROXY, batch, reply);
     }
 

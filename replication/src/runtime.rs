@@ -87,6 +87,7 @@ use responder::SharedTransport;
 use script_threads::{ScriptThreads, Setup};
 use skink_engine::backup::archive::{Extent, Mark};
 use skink_engine::command::{Demand, ReadTime};
+use skink_engine::directory::Directory;
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
 use skink_engine::env::{Clock, Environment};
@@ -341,7 +342,7 @@ impl Replica {
             options.recovery = RecoveryMode::OnDemand;
         }
         // Refuse another release's directory before joining, which may write to it.
-        joining::check_release(&environment, root)?;
+        Directory::at(root).check_release(&environment)?;
         let (joined, mut transport) = match &options.cluster {
             Some(cluster) => joining::join(&environment, root, &options, cluster)?,
             None => joining::standalone(&environment, root, &options)?,
@@ -773,7 +774,7 @@ impl Replica {
     /// Returns the ranges that a backup taken now could restore, oldest first. Performs no IO.
     pub fn restorable_ranges(&self) -> Vec<Extent> {
         let (engine, status) = (&self.shared.engine, self.status());
-        let mut ranges = engine.archive().timeline().restorable_ranges();
+        let mut ranges = engine.archive().timeline().ranges();
         // The WAL continues the archive, unless state has come from another replica since the last checkpoint.
         let own = status.replicas.iter().find(|replica| replica.replica == status.own);
         let own = own.filter(|own| own.durable >= own.executed && engine.archive().retention().is_some());

@@ -1,8 +1,11 @@
-//! The binary under test, and that of the previous release.
+//! The binary under test, and the two releases of an upgrade.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+
+/// The folder of the `dev` profile in the target directory.
+const DEV_FOLDER: &str = "debug";
 
 /// Returns the path of `skink`, built from the current sources in this test's profile. `SKINK_BINARY` overrides it.
 ///
@@ -10,43 +13,62 @@ use std::sync::OnceLock;
 /// Panics if the build fails.
 pub fn skink() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| match std::env::var_os("SKINK_BINARY") {
-        Some(path) => path.into(),
-        None => build(),
-    })
+    BINARY.get_or_init(|| named_by("SKINK_BINARY").unwrap_or_else(|| build(&profile_folder())))
 }
 
-/// One side of a rolling upgrade.
+/// Makes a build with the feature `testing` act as the next release. It is the engine's `NEXT_RELEASE_VARIABLE`.
+const NEXT_RELEASE_VARIABLE: &str = "SKINK_TEST_NEXT_RELEASE";
+
+/// The program that a test runs as `skink`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
-    /// What `tests/build-previous-release` builds. `SKINK_PREVIOUS_BINARY` overrides it.
-    Previous,
-    /// The current sources.
+    /// The [binary under test](skink), for all tests that upgrade nothing.
+    UnderTest,
+    /// The old side of a rolling upgrade. `SKINK_RELEASE_BINARY` can name a build without the feature `testing`, which
+    /// knows nothing of the next version. Otherwise this is the binary under test.
     Current,
+    /// The new side: a build with the feature `testing` that acts as the next release. `SKINK_TEST_BINARY` can name
+    /// one. Otherwise it is built in the `dev` profile.
+    Next,
 }
 
 impl Release {
-    /// Returns the path of this release's `skink`, which is built if necessary.
+    /// Returns the path of this release's `skink`, which is built if necessary. Run it with [`Release::environment`].
     ///
     /// # Panics
     /// Panics if the build fails.
     pub fn binary(self) -> &'static Path {
-        static PREVIOUS: OnceLock<PathBuf> = OnceLock::new();
+        static CURRENT: OnceLock<PathBuf> = OnceLock::new();
+        static NEXT: OnceLock<PathBuf> = OnceLock::new();
         match self {
-            Release::Current => skink(),
-            Release::Previous => PREVIOUS.get_or_init(|| {
-                let script = concat!(env!("CARGO_MANIFEST_DIR"), "/build-previous-release");
-                crate::tools::run(script, &[], "").trim_end().into()
-            }),
+            Release::UnderTest => skink(),
+            Release::Current => {
+                CURRENT.get_or_init(|| named_by("SKINK_RELEASE_BINARY").unwrap_or_else(|| skink().into()))
+            }
+            Release::Next => NEXT.get_or_init(|| named_by("SKINK_TEST_BINARY").unwrap_or_else(|| build(DEV_FOLDER))),
         }
+    }
+
+    /// Returns the environment variable, if any, with which the binary acts as this release.
+    pub fn environment(self) -> Option<(&'static str, &'static str)> {
+        (self == Release::Next).then_some((NEXT_RELEASE_VARIABLE, "1"))
     }
 }
 
-/// Runs `cargo build`, which is a no-op if the binary is current, and returns the path that it reports.
-fn build() -> PathBuf {
+fn named_by(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).map(PathBuf::from)
+}
+
+/// Returns the folder of this test's profile in the target directory.
+fn profile_folder() -> String {
     let test = std::env::current_exe().expect("the path of this test");
     // The path is target/PROFILE/deps/TEST, with an extra directory when cross-compiling.
-    let profile_folder = test.parent().and_then(Path::parent).expect("tests run from cargo's target directory");
+    let folder = test.ancestors().nth(2).expect("tests run from cargo's target directory");
+    folder.file_name().and_then(|name| name.to_str()).unwrap_or(DEV_FOLDER).into()
+}
+
+/// Runs `cargo build`, which is a no-op if the binary is current, and returns the path that it reports.
+fn build(profile_folder: &str) -> PathBuf {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // Remove the package variables that cargo set for this test. The build script of `ring` watches them, so it and all
     // its dependents would be rebuilt here and again in the next outer build.
@@ -55,12 +77,12 @@ fn build() -> PathBuf {
             cargo.env_remove(name);
         }
     }
-    match profile_folder.file_name().and_then(|name| name.to_str()) {
+    match profile_folder {
         // Building a test too makes cargo use the same features as the test build, so only the shell needs compiling.
-        // That includes `testing`, whose switches and constructors the binary does not use.
-        None | Some("debug") => cargo.args(["build", "--workspace", "--bin", "skink", "--test", "tidy"]),
+        // That includes `testing`.
+        DEV_FOLDER => cargo.args(["build", "--workspace", "--bin", "skink", "--test", "tidy"]),
         // The binary that users run. In `release`, the demo may have built it already.
-        Some(profile) => cargo.args(["build", "--profile", profile]),
+        profile => cargo.args(["build", "--profile", profile]),
     };
     let output = cargo
         .args(["--message-format", "json"])

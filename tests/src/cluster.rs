@@ -28,7 +28,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(600);
 /// A replica that leads a new cluster for this long has won a later round of the election.
 const FIRST_ROUND: Duration = Duration::from_secs(2);
 
-const CURRENT: [Release; 3] = [Release::Current; 3];
+const UNDER_TEST: [Release; 3] = [Release::UnderTest; 3];
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
@@ -121,7 +121,7 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_on(options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
-        Cluster::begin(CURRENT, Addresses::free(), None, None, [options; 3], data)
+        Cluster::begin(UNDER_TEST, Addresses::free(), None, None, [options; 3], data)
     }
 
     /// Starts a new cluster with different options for each replica.
@@ -129,7 +129,7 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_each(options: [&[&str]; 3]) -> Cluster {
-        Cluster::begin(CURRENT, Addresses::free(), None, None, options, |folder, replica| {
+        Cluster::begin(UNDER_TEST, Addresses::free(), None, None, options, |folder, replica| {
             folder.join(format!("data-{replica}"))
         })
     }
@@ -153,14 +153,6 @@ impl Cluster {
         Cluster::begin(releases, addresses, Some(Network::new(addresses)), None, [options; 3], data)
     }
 
-    /// Like [`Cluster::start_on`], with the binary of `release`.
-    ///
-    /// # Panics
-    /// Panics if a replica does not start.
-    pub fn start_release_on(release: Release, options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
-        Cluster::begin([release; 3], Addresses::free(), None, None, [options; 3], data)
-    }
-
     /// Starts a new cluster on a network that can be partitioned.
     ///
     /// # Panics
@@ -182,7 +174,7 @@ impl Cluster {
     /// # Panics
     /// Panics if a replica does not start.
     pub fn start_at_on(addresses: Addresses, options: &[&str], data: impl Fn(&Path, usize) -> PathBuf) -> Cluster {
-        Cluster::begin(CURRENT, addresses, Some(Network::new(addresses)), None, [options; 3], data)
+        Cluster::begin(UNDER_TEST, addresses, Some(Network::new(addresses)), None, [options; 3], data)
     }
 
     /// Starts a new cluster in which every replica has a Sentinel port, at [`Addresses::sentinel`].
@@ -206,7 +198,7 @@ impl Cluster {
         let sentinels = REPLICAS.map(|replica| addresses.sentinel(replica));
         let options = sentinels.each_ref().map(|address| [options, &["--sentinel-listen", address]].concat());
         let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
-        Cluster::begin(CURRENT, addresses, network, None, options.each_ref().map(Vec::as_slice), data)
+        Cluster::begin(UNDER_TEST, addresses, network, None, options.each_ref().map(Vec::as_slice), data)
     }
 
     /// Starts a new cluster with mutual TLS between its replicas, on a network that can be partitioned. The client
@@ -221,7 +213,14 @@ impl Cluster {
         let server = certificates.path("server.pem");
         let options = [options, &["--tls-cert", &server]].concat();
         let data = |folder: &Path, replica| folder.join(format!("data-{replica}"));
-        Cluster::begin(CURRENT, addresses, Some(Network::new(addresses)), Some(certificates), [&options[..]; 3], data)
+        Cluster::begin(
+            UNDER_TEST,
+            addresses,
+            Some(Network::new(addresses)),
+            Some(certificates),
+            [&options[..]; 3],
+            data,
+        )
     }
 
     fn begin(

@@ -52,22 +52,12 @@ pub fn contents(server: &Server) -> Vec<(u8, Vec<u8>, i64, Value)> {
                     };
                 let mut value = redis::Cmd::new().arg(before).arg(&key).arg(after).query(connection)?;
                 remove_seen_times(&mut value);
-                if let (["ZRANGE"], Value::Array(items)) = (before, &mut value) {
-                    items.iter_mut().skip(1).step_by(2).for_each(parse_score);
-                }
                 all.push((database, key.clone(), redis::cmd("PEXPIRETIME").arg(key).query(connection)?, value));
             }
         }
         Ok(all)
     };
     read().expect("the reads succeed")
-}
-
-/// The text of a score depends on the cluster version.
-fn parse_score(score: &mut Value) {
-    if let Value::BulkString(text) = score {
-        *score = Value::Double(String::from_utf8_lossy(text).parse().expect("a score is a number"));
-    }
 }
 
 fn remove_seen_times(value: &mut Value) {

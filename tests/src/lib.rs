@@ -1,11 +1,12 @@
 //! Shared harness for the system tests: runs, kills and restarts the real binary, and provides byte-level clients.
 //!
 //! ```text
-//! binary        builds and locates `skink`, also that of the previous release
+//! binary        builds and locates `skink`, also as the two releases of an upgrade
 //! server        one server process: start, kill -9, stop, restart; start-up failures; `skink verify`
 //! cluster       three replicas on their own addresses
 //! shards        two shards and their map
 //! certificates  a CA and its certificates, for TLS
+//! checksum      the CRC of files and frames, for tests that forge them
 //! forwarder     a network between replicas that can be partitioned, recorded and tampered with
 //! limited       a server under resource limits
 //! cgroup        limits on memory and on disk reads
@@ -20,6 +21,7 @@ pub mod binary;
 pub mod browser;
 pub mod certificates;
 pub mod cgroup;
+pub mod checksum;
 pub mod cluster;
 pub mod collections;
 pub mod forwarder;

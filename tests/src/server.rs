@@ -72,7 +72,7 @@ impl Server {
     /// # Panics
     /// Panics if the server neither becomes ready nor exits.
     pub fn try_on(data: &Path, options: &[&str]) -> Result<Server, Refusal> {
-        Server::try_release_on(Release::Current, data, options)
+        Server::try_release_on(Release::UnderTest, data, options)
     }
 
     /// Like [`Server::try_on`], with the binary of `release`.
@@ -319,7 +319,7 @@ impl Server {
     /// # Panics
     /// Panics if it finds corruption.
     pub fn assert_verifies(&self) {
-        let verified = verify(&self.data);
+        let verified = verify_as(self.release, &self.data);
         assert!(verified.is_clean, "skink verify: {}\nthe server's log:\n{}", verified.text, self.log());
     }
 }
@@ -355,6 +355,7 @@ fn process(release: Release, cgroup: Option<&Cgroup>, data: &Path, log: &Path, o
     let listen: &[&str] = if has_address { &[] } else { &["--listen", "127.0.0.1:0"] };
     let child = cgroup
         .map_or_else(|| Command::new(release.binary()), |cgroup| cgroup.command(release.binary()))
+        .envs(release.environment())
         .arg("serve")
         .arg("--data")
         .arg(data)
@@ -438,7 +439,7 @@ pub struct Ended {
 /// # Panics
 /// Panics if the process cannot be spawned.
 pub fn run(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
-    run_release(Release::Current, arguments)
+    run_release(Release::UnderTest, arguments)
 }
 
 /// Like [`run`], with the binary of `release`.
@@ -446,8 +447,12 @@ pub fn run(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
 /// # Panics
 /// Panics if the process cannot be spawned.
 pub fn run_release(release: Release, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Ended {
-    let output =
-        Command::new(release.binary()).args(arguments).stdin(Stdio::null()).output().expect("skink can be run");
+    let output = Command::new(release.binary())
+        .envs(release.environment())
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .expect("skink can be run");
     let text = [output.stdout, output.stderr].concat();
     Ended { code: output.status.code(), text: String::from_utf8_lossy(&text).into_owned() }
 }
@@ -457,7 +462,11 @@ pub fn run_release(release: Release, arguments: impl IntoIterator<Item = impl As
 /// # Panics
 /// Panics if the process cannot be spawned, or exits with a code other than 0 or 1.
 pub fn verify(folder: &Path) -> Verified {
-    let Ended { code, text } = run(["verify".as_ref(), folder.as_os_str()]);
+    verify_as(Release::UnderTest, folder)
+}
+
+fn verify_as(release: Release, folder: &Path) -> Verified {
+    let Ended { code, text } = run_release(release, ["verify".as_ref(), folder.as_os_str()]);
     assert!(matches!(code, Some(0 | 1)), "skink verify ended with {code:?}: {text}");
     Verified { is_clean: code == Some(0), text }
 }

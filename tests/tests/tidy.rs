@@ -10,7 +10,7 @@ const LAYERS: [&str; 7] = ["engine", "replication", "server", "shell", "fuzz", "
 const INNER_LAYERS: usize = 5;
 
 /// The most top-level modules that a product crate may have.
-const MAX_MODULES: usize = 16;
+const MAX_MODULES: usize = 17;
 /// For each product crate, the nested modules that must be free of import cycles too, even with their parent.
 const NESTED_LAYERS: [&[&str]; 4] = [
     &[

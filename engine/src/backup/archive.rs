@@ -24,7 +24,6 @@ pub use span::{ArchivedBatch, Span, SpanReader};
 pub use timeline::{Base, Extent, Mark, Timeline, chain, ranges};
 
 use crate::checkpoint::Checkpoints;
-use crate::command::ClusterVersion;
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
@@ -34,6 +33,7 @@ use crate::pacing::disk_space::DiskSpace;
 use crate::position::Instance;
 use crate::segment::Place;
 use crate::store::Store;
+use crate::version::ClusterVersion;
 use parking_lot::Mutex;
 use span::SpanWriter;
 use std::collections::BTreeSet;
@@ -236,7 +236,7 @@ impl Archive {
         let Manifest { instance, time_ms, .. } = *checkpoint.manifest();
         let is_recent = |base: &Base| {
             let is_old = time_ms.saturating_sub(base.mark.time_ms) >= millis(retention) / BASES_PER_PERIOD;
-            base.mark.instance == instance || base.is_restorable && !is_old && !self.has_long_replay(&timeline, base)
+            base.mark.instance == instance || !is_old && !self.has_long_replay(&timeline, base)
         };
         let is_included = timeline.range_at(instance).is_some();
         if is_included && timeline.bases.last().is_some_and(is_recent) || self.space.is_too_full_for_archive() {
@@ -279,9 +279,7 @@ impl Archive {
     fn expire(&self, upkeep: &mut Upkeep, retention: Duration) -> Result<bool, Fault> {
         let timeline = self.timeline();
         let [oldest, next, ..] = &timeline.bases[..] else { return Ok(false) };
-        let last = [&timeline.spans, &timeline.incompatible]
-            .into_iter()
-            .find_map(|spans| chain(oldest.mark.instance, spans).pop());
+        let last = chain(oldest.mark.instance, &timeline.spans).pop();
         let end = last.map_or(oldest.mark, |span| span.extent.to);
         let clock = &self.data.environment.clock;
         let horizon_ms = if clock.is_trusted() { clock.now_ms().saturating_sub(millis(retention)) } else { 0 };
@@ -407,7 +405,7 @@ impl Extension<'_> {
     /// # Errors
     /// Those of [`Extension::append`].
     pub fn finish(mut self, to: Mark, version: ClusterVersion) -> Result<(), Fault> {
-        let span = self.writer.finish(self.archive.data.format.shape.cluster, version.into(), self.from, to)?;
+        let span = self.writer.finish(self.archive.data.format.shape.cluster, version, self.from, to)?;
         self.archive.locked(|_| {
             self.check_start()?;
             let spans = vec![self.archive.publish(span)?];

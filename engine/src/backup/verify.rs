@@ -250,7 +250,7 @@ fn verify_archive(environment: &Environment, folder: &Path, report: &mut VerifyR
         report.segment_bytes += own.segment_bytes;
         report.damage.extend(own.damage);
     }
-    for span in timeline.spans.iter().chain(&timeline.incompatible) {
+    for span in &timeline.spans {
         report.archived_batches += note(span.verify(disk), report)?.unwrap_or(0);
     }
     Ok(())

@@ -45,7 +45,7 @@ impl Checkpoints {
                 manifest.instance, pending
             )));
         }
-        self.data.record_version(manifest.min_version())?;
+        self.data.record_version(manifest.settings.version)?;
         let folder = Manifest::folder(&self.data.directory.checkpoints(), manifest.instance);
         let durable = self
             .move_into_place(incoming, &manifest)

@@ -110,9 +110,8 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Finds the checkpoints at startup and returns the manifest of the newest valid one. That must have
-    /// settings, unless it is the empty state and `allows_placeholder` is set.
-    pub(crate) fn load(data: &Arc<OpenDirectory>, allows_placeholder: bool) -> Result<(Retention, Manifest), Fault> {
+    /// Finds the checkpoints at startup and returns the manifest of the newest valid one.
+    pub(crate) fn load(data: &Arc<OpenDirectory>) -> Result<(Retention, Manifest), Fault> {
         let (disk, folder) = (data.disk(), data.directory.checkpoints());
         restore_replaced(disk, &folder)?;
         let (mut instances, mut retired) = (Vec::new(), Vec::new());
@@ -131,8 +130,7 @@ impl Retention {
             match Manifest::read(disk, &path) {
                 Ok(manifest) if manifest.shape == data.format.shape && manifest.instance == instance => {
                     kept.push(RetainedCheckpoint::new(path, &manifest));
-                    let is_usable = manifest.settings.is_some() || allows_placeholder && instance == Instance::ZERO;
-                    newest = is_usable.then_some(manifest);
+                    newest = Some(manifest);
                 }
                 Ok(_) => {
                     damage = Some(Fault::corrupt(&Manifest::path(&path), 0, "it belongs to another data directory"));
@@ -151,7 +149,6 @@ impl Retention {
             }
             (Some(manifest), None) => manifest,
             (None, Some(fault)) => return Err(fault),
-            (None, None) if !kept.is_empty() => return Err(data.directory.outdated()),
             (None, None) => {
                 let what = "it holds no checkpoint: the data directory was partly deleted";
                 return Err(Fault::corrupt(&folder, 0, what));

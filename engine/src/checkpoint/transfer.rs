@@ -9,7 +9,6 @@
 //! so each segment gets a local generation and a matching header page. The records are copied byte for byte.
 
 use crate::checkpoint::{CheckpointInfo, Checkpoints};
-use crate::command::NEEDS_VERSION_6;
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::{MAX_ORDERING_LEN, Manifest};
 use crate::env::{Disk, DiskFile, Environment, Open};
@@ -180,9 +179,6 @@ impl CheckpointReceiver {
             return refuse(format!(
                 "its shape is ({theirs}), expected ({ours}): all replicas of a cluster must have the same shape"
             ));
-        }
-        if manifest.settings.is_none() {
-            return refuse(format!("it {NEEDS_VERSION_6}"));
         }
         if manifest.segments.len() != self.store.segments().len() || manifest.ordering.len() > MAX_ORDERING_LEN {
             return refuse("its manifest is invalid".into());

@@ -182,7 +182,7 @@ impl Checkpoints {
             segments: cut.segments.clone(),
             ordering: cut.ordering.clone(),
             images: BTreeSet::new(),
-            settings: Some(cut.settings),
+            settings: cut.settings,
         };
         let previous = retention.newest_folder();
         let folder = Manifest::folder(&self.data.directory.checkpoints(), cut.instance);

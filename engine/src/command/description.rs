@@ -6,8 +6,9 @@ pub(super) mod demand;
 use super::family::delivery::Slot;
 use super::sizes::CHUNK_LEN;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
-use super::{Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery, Since};
+use super::{Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
 use crate::key::{Key, Space};
+use crate::version::Since;
 use bytes::Bytes;
 use demand::WorstCase;
 use serde::{Deserialize, Serialize};
@@ -153,8 +154,6 @@ pub struct Size {
     pub data_len: u64,
     /// The bytes of the collection's longest leaf, if that is known to be long.
     pub longest_leaf: u64,
-    /// The same for its branches, which only cluster version 7 makes long.
-    pub longest_branch: u64,
     /// The bytes by which the value may be larger, because this replica cannot see all writes to it.
     pub unseen_len: u64,
 }

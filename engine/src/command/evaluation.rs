@@ -27,8 +27,8 @@ pub(super) mod pending;
 
 use super::encoding::shared;
 use super::{
-    Action, ClusterVersion, Command, CommandError, EvaluationSettings, EventClass, KeyEvent, Limit, MAX_KEY_LEN,
-    MAX_KEYS_PER_COMMAND, MAX_V7_KEY_LEN, Message, OpenTrees, Publish, Reply, Stored, TreeId, View,
+    Action, Command, CommandError, EvaluationSettings, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
+    Message, OpenTrees, Publish, Reply, Stored, TreeId, View,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -163,12 +163,12 @@ pub(super) fn evaluate_within(
     budget: &mut Budget,
     trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
-    match (command.check_keys_up_to(budget.max_keys(), || view.settings().version), &command.action) {
+    match (command.check_keys_up_to(budget.max_keys()), &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
         (Ok(()), Action::Transaction(transaction)) => {
             transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
         }
-        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context, view.settings().version) {
+        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context) {
             Some(reply) => Outcome::without_effect(reply),
             None => Outcome {
                 reply: Reply::Written(context.revision),
@@ -224,24 +224,17 @@ pub(super) fn evaluate_part(
 }
 
 impl Command {
-    /// Checks the limits on the keys that the command names. `version` is called only if there is a long key.
+    /// Checks the limit on the keys that the command names.
     ///
     /// # Errors
-    /// A key is too long, or there are too many.
-    pub fn check_keys(&self, version: impl FnOnce() -> ClusterVersion) -> Result<(), CommandError> {
-        self.check_keys_up_to(MAX_KEYS_PER_COMMAND, version)
+    /// There are too many.
+    pub fn check_keys(&self) -> Result<(), CommandError> {
+        self.check_keys_up_to(MAX_KEYS_PER_COMMAND)
     }
 
-    pub(super) fn check_keys_up_to(
-        &self,
-        max: usize,
-        version: impl FnOnce() -> ClusterVersion,
-    ) -> Result<(), CommandError> {
-        let (mut longest, mut count) = (0, 0);
-        self.footprint(&mut |key, _| (longest, count) = (longest.max(key.name.len()), count + 1));
-        if longest > MAX_V7_KEY_LEN {
-            version().check_named_key(longest)?;
-        }
+    pub(super) fn check_keys_up_to(&self, max: usize) -> Result<(), CommandError> {
+        let mut count = 0;
+        self.footprint(&mut |_, _| count += 1);
         if count > max { Err(CommandError::TooManyKeys { max }) } else { Ok(()) }
     }
 }
@@ -322,7 +315,9 @@ impl<'a> Evaluation<'a> {
         result
     }
 
-    pub(super) fn version(&self) -> ClusterVersion {
+    /// Returns the cluster version, for a command whose outcome differs between versions.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn version(&self) -> crate::version::ClusterVersion {
         self.settings.version
     }
 

@@ -36,7 +36,8 @@ mod portion;
 mod preview;
 
 use super::evaluation::{Evaluated, Evaluation};
-use super::{Action, CommandError, Description, Reply, Since};
+use super::{Action, CommandError, Description, Reply};
+use crate::version::Since;
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
 impl Action {
@@ -64,9 +65,9 @@ impl Action {
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
             Action::Delivery(command) => command.describe(),
-            Action::Apply(apply) => Description::barrier(apply.since()),
-            Action::SetNotifications(_) => Description::barrier(Since::V7),
-            Action::ChangeShard(_) => Description::barrier(Since::V8),
+            Action::Apply(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => {
+                Description::barrier(Since::Always)
+            }
             Action::Finalize(version) => Description::barrier((*version).into()),
         }
     }

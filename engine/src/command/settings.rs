@@ -3,23 +3,22 @@
 //! It travels in manifests and in a donor's offer of a cut. A record would be erased by a flush, and could arrive in a
 //! hand-off after the records that depend on it. The commands that change it conflict with all others.
 
-use super::{Action, AtomicVersion, ClusterVersion, CommandError, EndedSplits, Notifications, ShardState};
+use super::{Action, CommandError, EndedSplits, Notifications, ShardState};
+use crate::version::{AtomicVersion, ClusterVersion};
 use parking_lot::Mutex;
-use serde::de::{Error, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::fmt;
+use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
-/// The replicated settings. They are encoded in the order of their fields, of which version 7 has only the first two.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The replicated settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The cluster version.
     pub version: ClusterVersion,
     /// The keyspace notifications to publish.
     pub notifications: Notifications,
-    /// Whether the cluster serves its slots. It is always active at cluster version 7.
+    /// Whether the cluster serves its slots.
     pub shard_state: ShardState,
-    /// The splits for which the cluster refuses to retire. There are none at cluster version 7.
+    /// The splits for which the cluster refuses to retire.
     pub ended_splits: EndedSplits,
 }
 
@@ -59,11 +58,6 @@ impl Settings {
         })
     }
 
-    /// Returns whether the cluster has ever taken part in a split.
-    pub fn has_seen_split(self) -> bool {
-        self.shard_state != ShardState::Active || self.ended_splits != EndedSplits::default()
-    }
-
     /// Returns the part that evaluation depends on.
     pub fn for_evaluation(self) -> EvaluationSettings {
         EvaluationSettings { version: self.version, notifications: self.notifications }
@@ -75,44 +69,6 @@ impl Action {
     #[inline]
     pub fn is_on_settings(&self) -> bool {
         matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_))
-    }
-}
-
-impl Serialize for Settings {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Settings { version, notifications, shard_state, ended_splits } = self;
-        match version {
-            ClusterVersion::V7 => (version, notifications).serialize(serializer),
-            ClusterVersion::V8 => (version, notifications, shard_state, ended_splits).serialize(serializer),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Settings {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Settings, D::Error> {
-        deserializer.deserialize_tuple(4, Fields)
-    }
-}
-
-/// Decodes the fields that the version in the first one has.
-struct Fields;
-
-impl<'de> Visitor<'de> for Fields {
-    type Value = Settings;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("settings")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Settings, A::Error> {
-        let truncated = || A::Error::custom("truncated settings");
-        let mut settings = Settings::at(fields.next_element()?.ok_or_else(truncated)?);
-        settings.notifications = fields.next_element()?.ok_or_else(truncated)?;
-        if settings.version >= ClusterVersion::V8 {
-            settings.shard_state = fields.next_element()?.ok_or_else(truncated)?;
-            settings.ended_splits = fields.next_element()?.ok_or_else(truncated)?;
-        }
-        Ok(settings)
     }
 }
 

@@ -5,8 +5,6 @@
 /// The most bytes in a stored key. Keys are copied and compared while a segment is locked, so they must be short. A
 /// command may name a longer one, but cannot create it.
 pub const MAX_KEY_LEN: usize = 32 << 10;
-/// The same at cluster version 7, where a command fails if it only names a longer key.
-pub const MAX_V7_KEY_LEN: usize = 4096;
 /// The most bytes in a channel, or in a pattern of channels. Keyspace notifications and libraries name channels after
 /// keys.
 pub const MAX_CHANNEL_LEN: usize = MAX_KEY_LEN + 1024;
@@ -45,14 +43,13 @@ pub const MAX_DRAFT_MEMORY: usize = 512 << 20;
 /// The bytes that one change counts besides its key and value: its entry in a map, and its allocations.
 pub(super) const CHANGE_OVERHEAD: usize = 256;
 
-/// Returns the most bytes of a field or member from cluster version 8: the maximum value length, up to the default one.
+/// Returns the most bytes of a field or member: the maximum value length up to the default one, or a quarter of it.
 /// A search among members with a long common prefix loads several of them, which must stay within [`MAX_WORK`].
-/// Whatever version 7 accepts remains allowed.
 pub fn max_member_len(max_value_len: usize) -> usize {
     max_value_len.min(DEFAULT_MAX_VALUE_LEN).max(max_value_len / 4)
 }
 
-/// Returns the most bytes of a field and its value together from cluster version 8. Both may have the maximum length,
+/// Returns the most bytes of a field and its value together. Both may have the maximum length,
 /// as long as their record fits in a message to a peer.
 pub const fn max_entry_len(max_value_len: usize) -> usize {
     if max_value_len <= DEFAULT_MAX_VALUE_LEN {
@@ -94,5 +91,5 @@ const _: () = {
         "all named keys and a range can be deleted"
     );
     assert!(MAX_WRITTEN_LEN + MAX_EFFECTS * CHANGE_OVERHEAD <= MAX_DRAFT_MEMORY, "any transaction fits in a draft");
-    assert!(MAX_V7_KEY_LEN <= MAX_KEY_LEN && MAX_KEY_LEN <= u16::MAX as usize, "the length of a key takes two bytes");
+    assert!(MAX_KEY_LEN <= u16::MAX as usize, "the length of a key takes two bytes");
 };

@@ -36,7 +36,7 @@ pub(crate) use resident::ResidentTrees;
 use super::evaluation::missing::add_missing;
 use super::evaluation::{Evaluated, Evaluation, Stop};
 use super::sizes::{ENTRY_MARGIN, max_entry_len, max_member_len};
-use super::{ClusterVersion, CommandError, Limit, Order, Stored, Walk};
+use super::{CommandError, Limit, Order, Stored, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType};
 use crate::position::Revision;
@@ -207,7 +207,7 @@ impl Tree {
     #[inline]
     fn pay_for_descent(&self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<()> {
         // With truncated separators, only the leaf compares all of a long key.
-        let is_long = key.len() > separator::MAX_LEN && cx.version() >= ClusterVersion::V8;
+        let is_long = key.len() > separator::MAX_LEN;
         let (at_each_level, once) = if is_long { (separator::MAX_LEN, key.len()) } else { (key.len(), 0) };
         cx.spend(Limit::Work, self.root.levels() * (WORK_PER_LEVEL + at_each_level as u64 / 4) + once as u64 / 4)
     }
@@ -392,9 +392,6 @@ impl Tree {
 /// Checks the lengths of an entry's key and value.
 fn check_entry(cx: &Evaluation<'_>, key_len: usize, value_len: usize) -> Result<(), CommandError> {
     let (max, len) = (cx.context.max_value_len, key_len + value_len);
-    if cx.version() == ClusterVersion::V7 {
-        return check_entry_at_version_7(max, key_len, len);
-    }
     let (max_member_len, max_entry_len) = (max_member_len(max), max_entry_len(max));
     let text = if value_len > max + ENTRY_MARGIN {
         return Err(CommandError::ValueTooLong { len: value_len as u64, max });
@@ -406,16 +403,4 @@ fn check_entry(cx: &Evaluation<'_>, key_len: usize, value_len: usize) -> Result<
         return Ok(());
     };
     Err(CommandError::TooLarge(text.into()))
-}
-
-/// Checks that an entry fits in a leaf of its own, and that two separators as long as its key fit in a branch.
-fn check_entry_at_version_7(max: usize, key_len: usize, len: usize) -> Result<(), CommandError> {
-    if len > max + ENTRY_MARGIN {
-        return Err(CommandError::ValueTooLong { len: len as u64, max });
-    }
-    if key_len > (max + ENTRY_MARGIN) / 4 {
-        let text = format!("a field, member or name may have at most {} bytes (a quarter of --max-value-mb)", max / 4);
-        return Err(CommandError::TooLarge(text.into()));
-    }
-    Ok(())
 }

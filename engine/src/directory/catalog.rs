@@ -160,7 +160,7 @@ fn read(environment: &Environment, path: &Path) -> Result<Facts, Fault> {
 
 /// Decodes the catalog file.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Facts, String> {
-    page::decode(MAGIC, bytes)
+    Ok(page::decode(MAGIC, bytes)?)
 }
 
 #[cfg(test)]
@@ -174,7 +174,12 @@ mod tests {
     const FOLDER: &str = "/catalog";
 
     fn environment(disk: &SimDisk) -> Environment {
-        Environment { disk: Arc::new(disk.clone()), clock: Arc::new(SimClock::default()), random: Arc::new(|| 1) }
+        Environment {
+            disk: Arc::new(disk.clone()),
+            clock: Arc::new(SimClock::default()),
+            random: Arc::new(|| 1),
+            ..Environment::real()
+        }
     }
 
     fn open(disk: &SimDisk) -> Catalog {

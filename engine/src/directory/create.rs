@@ -7,7 +7,7 @@
 //! Each step is durable before the next one starts, so FORMAT always tells whether the directory is complete.
 
 use super::{Directory, Format, Stage};
-use crate::command::{ClusterVersion, DEFAULT_MAX_VALUE_LEN, Settings};
+use crate::command::{DEFAULT_MAX_VALUE_LEN, Settings};
 use crate::directory::manifest::{Manifest, Shape};
 use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
@@ -16,6 +16,7 @@ use crate::key::HASH_VERSION;
 use crate::key::slot::SlotSet;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
+use crate::version::ClusterVersion;
 use crate::wal::{LogFiles, LogWriter};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -38,10 +39,9 @@ pub struct EngineOptions {
     pub max_value_len: u32,
     /// The cluster that the directory belongs to. If `None`, a new directory gets a random identity.
     pub identity: Option<Identity>,
-    /// The cluster version of the empty state: the one that the cluster was founded with. If `None`, that state is
-    /// a placeholder, and the caller must execute nothing until a peer's state has replaced it.
-    pub version: Option<ClusterVersion>,
-    /// The slots of a shard, which needs cluster version 8; `None` if the cluster is not one.
+    /// The cluster version of the empty state: the one that the cluster was founded with.
+    pub version: ClusterVersion,
+    /// The slots of a shard; `None` if the cluster is not one.
     pub slots: Option<SlotSet>,
 }
 
@@ -61,7 +61,7 @@ impl Default for EngineOptions {
             log_file_len: 64 << 20,
             max_value_len: DEFAULT_MAX_VALUE_LEN as u32,
             identity: None,
-            version: Some(ClusterVersion::NEWEST),
+            version: ClusterVersion::supported(),
             slots: None,
         }
     }
@@ -108,7 +108,7 @@ pub(super) fn create(
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
         images: BTreeSet::new(),
-        settings: options.version.map(Settings::at),
+        settings: Settings::at(options.version),
     };
     let (format, log_files, writer) =
         make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_, _| Ok(()))?;
@@ -154,8 +154,7 @@ pub(crate) fn make(
         directory: (environment.random)(),
         shape: manifest.shape,
         log_file_len,
-        version: manifest.min_version(),
-        upgraded_at: Instance::ZERO,
+        version: manifest.settings.version,
     };
     directory.write_format(environment, &format)?;
     directory.sync_names_above(environment)?;

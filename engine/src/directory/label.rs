@@ -25,11 +25,11 @@ pub fn path_in(root: &Path) -> PathBuf {
 /// Reads a directory's label, or returns `None` if it has none.
 ///
 /// # Errors
-/// Fails on corruption or an IO error.
+/// Fails if another release wrote the label, on corruption, or on an IO error.
 pub fn read(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, Fault> {
     let path = path_in(root);
     match environment.disk.read(&path, MAX_LEN) {
-        Ok(bytes) => page::decode(MAGIC, &bytes).map(Some).map_err(|what| Fault::corrupt(&path, 0, what)),
+        Ok(bytes) => page::decode(MAGIC, &bytes).map(Some).map_err(|error| error.into_fault(&path)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Fault::io("reading", &path)(error)),
     }
@@ -59,8 +59,12 @@ mod tests {
     #[test]
     fn label_survives_creation_and_detects_corruption() {
         let disk = SimDisk::new(1, 1 << 30);
-        let environment =
-            Environment { disk: Arc::new(disk.clone()), clock: Arc::new(SimClock::default()), random: Arc::new(|| 1) };
+        let environment = Environment {
+            disk: Arc::new(disk.clone()),
+            clock: Arc::new(SimClock::default()),
+            random: Arc::new(|| 1),
+            ..Environment::real()
+        };
         let root = Path::new("/data");
         assert_eq!(read(&environment, root).unwrap(), None);
         write(&environment, root, b"first").unwrap();

@@ -2,18 +2,15 @@
 //!
 //! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
 //! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
-//!
-//! Archives and backups may hold checkpoints at cluster version 6 until they expire. Their manifests are therefore read
-//! and copied, but have no [settings](Manifest::settings), without which no command can execute.
 
-use crate::command::{ClusterVersion, Settings, ShardState};
+use crate::command::{Settings, ShardState};
 use crate::env::Disk;
 use crate::error::Fault;
-use crate::files::page;
+use crate::files::page::{self, PageError};
 use crate::key::SegmentId;
 use crate::key::slot::SlotSet;
 use crate::position::{Instance, LogPosition};
-use crate::segment::{SegmentCut, SpaceCounts};
+use crate::segment::SegmentCut;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -29,18 +26,6 @@ pub(crate) const NEW_NAME: &str = "MANIFEST.new";
 const MAX_LEN: u64 = 16 << 20;
 /// The most parts of its archive that a backup's manifest lists. At 38 bytes each, they fill under half of [`MAX_LEN`].
 const MAX_PARTS: usize = 200_000;
-/// The newest format version, which only shards and clusters that have seen a split write. Unlike [`VERSION_AT_8`], it
-/// has all settings, or none, and then the optional slots.
-pub(crate) const VERSION: u32 = 7;
-/// The format at cluster version 8: a [`Manifest`], each segment's counts per space, the version and the notifications.
-const VERSION_AT_8: u32 = 6;
-/// The format that is written at cluster version 7, with the same fields. Each cluster version needs its own number,
-/// because a release takes an unknown cluster version in a known format for corruption.
-const VERSION_AT_7: u32 = 5;
-/// The format of a manifest without settings.
-const VERSION_WITHOUT_SETTINGS: u32 = 4;
-/// The oldest format that is read. It has no counts per space either, and all its keys are in space 0.
-pub(crate) const VERSION_WITHOUT_SPACES: u32 = 3;
 
 /// The maximum size of the consensus state stored with a checkpoint, in bytes.
 pub const MAX_ORDERING_LEN: usize = 1 << 20;
@@ -69,8 +54,7 @@ pub struct Shape {
     pub hash_version: u16,
     /// The maximum value length, in bytes. It affects command results, so all replicas must agree on it.
     pub max_value_len: u32,
-    /// The slots of a shard; `None` if the cluster is not one. Files store them after their other fields.
-    #[serde(skip)]
+    /// The slots of a shard; `None` if the cluster is not one.
     pub slots: Option<SlotSet>,
 }
 
@@ -106,10 +90,8 @@ pub struct Manifest {
     /// The segments whose image belongs to this checkpoint. A folder that checkpoints are copied into repeatedly may
     /// hold other images under the same names, left by another data directory; they would index the wrong records.
     pub images: BTreeSet<SegmentId>,
-    /// The replicated settings after `instance`. `None` if this release cannot continue from the state: it is at
-    /// cluster version 6, or is the placeholder of a replica that waits for a peer's state.
-    #[serde(skip)]
-    pub settings: Option<Settings>,
+    /// The replicated settings after `instance`.
+    pub settings: Settings,
 }
 
 impl Manifest {
@@ -134,18 +116,7 @@ impl Manifest {
     }
 
     fn encode_with_tail(&self, tail: impl Serialize) -> Vec<u8> {
-        let spaces: Vec<&SpaceCounts> = self.segments.iter().map(|cut| &cut.totals.spaces).collect();
-        if self.shape.slots.is_some() || self.settings.is_some_and(Settings::has_seen_split) {
-            return page::encode_version(MAGIC, VERSION, &(self, spaces, self.settings, self.shape.slots, tail));
-        }
-        let Some(settings) = self.settings else {
-            return page::encode_version(MAGIC, VERSION_WITHOUT_SETTINGS, &(self, spaces, tail));
-        };
-        let format = match settings.version {
-            ClusterVersion::V7 => VERSION_AT_7,
-            ClusterVersion::V8 => VERSION_AT_8,
-        };
-        page::encode_version(MAGIC, format, &(self, spaces, settings.version, settings.notifications, tail))
+        page::encode_at(MAGIC, self.settings.version, &(self, tail))
     }
 
     /// Encodes the manifest file of a backup whose archive has the bases and spans named `parts`. The names follow the
@@ -175,11 +146,7 @@ impl Manifest {
             std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
             _ => Fault::io("reading", &path)(error),
         })?;
-        Manifest::decode(&bytes).map_err(|what| {
-            let found =
-                page::version_of(MAGIC, &bytes).filter(|found| !(VERSION_WITHOUT_SPACES..VERSION).contains(found));
-            Fault::undecodable(&path, found, VERSION, what)
-        })
+        Manifest::decode_with_tail(&bytes).map(|(manifest, ())| manifest).map_err(|error| error.into_fault(&path))
     }
 
     /// Decodes a manifest file.
@@ -187,54 +154,26 @@ impl Manifest {
     /// # Errors
     /// Returns a description of the problem if the file is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
-        Manifest::decode_with_tail(bytes).map(|(manifest, ())| manifest)
+        Ok(Manifest::decode_with_tail::<()>(bytes)?.0)
     }
 
-    fn decode_with_tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Manifest, T), String> {
-        let ((mut manifest, spaces, settings, tail), padding) = match page::version_of(MAGIC, bytes) {
-            Some(format @ VERSION_WITHOUT_SPACES) => {
-                let ((manifest, tail), padding) = page::decode_version::<(Manifest, T)>(MAGIC, format, bytes)?;
-                let spaces: Vec<_> = manifest.segments.iter().map(|cut| cut.totals.in_default_space()).collect();
-                ((manifest, spaces, None, tail), padding)
-            }
-            Some(format @ VERSION_WITHOUT_SETTINGS) => {
-                let ((manifest, spaces, tail), padding) = page::decode_version(MAGIC, format, bytes)?;
-                ((manifest, spaces, None, tail), padding)
-            }
-            Some(format @ (VERSION_AT_7 | VERSION_AT_8)) => {
-                let ((manifest, spaces, version, notifications, tail), padding) =
-                    page::decode_version(MAGIC, format, bytes)?;
-                ((manifest, spaces, Some(Settings { notifications, ..Settings::at(version) }), tail), padding)
-            }
-            _ => {
-                let ((mut manifest, spaces, settings, slots, tail), padding) =
-                    page::decode_version::<(Manifest, _, _, _, _)>(MAGIC, VERSION, bytes)?;
-                manifest.shape.slots = slots;
-                ((manifest, spaces, settings, tail), padding)
-            }
+    fn decode_with_tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Manifest, T), PageError> {
+        let ((manifest, tail), padding) = page::decode_with_padding::<(Manifest, T)>(MAGIC, bytes)?;
+        let problem = if padding.iter().any(|&byte| byte != 0) {
+            "its padding is not zero".into()
+        } else if manifest.segments.len() != usize::from(manifest.shape.segments) {
+            "its list of segments does not match its segment count".into()
+        } else if manifest.ordering.len() > MAX_ORDERING_LEN {
+            format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len())
+        } else {
+            return Ok((manifest, tail));
         };
-        if padding.iter().any(|&byte| byte != 0) {
-            return Err("its padding is not zero".into());
-        }
-        if manifest.segments.len() != usize::from(manifest.shape.segments) || spaces.len() != manifest.segments.len() {
-            return Err("its list of segments does not match its segment count".into());
-        }
-        if manifest.ordering.len() > MAX_ORDERING_LEN {
-            return Err(format!("its consensus state has {} bytes, more than the limit", manifest.ordering.len()));
-        }
-        manifest.segments.iter_mut().zip(spaces).for_each(|(cut, spaces)| cut.totals.spaces = spaces);
-        Ok((Manifest { settings, ..manifest }, tail))
-    }
-
-    /// Returns the lowest cluster version that the `FORMAT` file of a directory with this checkpoint may have.
-    pub(crate) fn min_version(&self) -> ClusterVersion {
-        let version = self.settings.map_or(ClusterVersion::OLDEST, |settings| settings.version);
-        if self.shape.slots.is_some() { version.max(ClusterVersion::V8) } else { version }
+        Err(PageError::Corrupt(problem))
     }
 
     /// Returns the cluster's part in a split.
     pub fn shard_state(&self) -> ShardState {
-        self.settings.map_or(ShardState::Active, |settings| settings.shard_state)
+        self.settings.shard_state
     }
 
     /// Returns the segments that have a file, each with its cut.
@@ -261,10 +200,11 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterVersion, MAX_ORDERING_LEN, Manifest, Settings, Shape, ShardState};
+    use super::{MAX_ORDERING_LEN, Manifest, Settings, Shape, ShardState};
     use crate::command::SplitId;
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
+    use crate::version::ClusterVersion;
 
     fn manifest(segments: u16, ordering: Vec<u8>) -> Manifest {
         Manifest {
@@ -277,35 +217,24 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
-            settings: Some(Settings { notifications: "KEA".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) }),
+            settings: Settings { notifications: "KEA".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) },
         }
     }
 
     #[test]
     fn list_of_parts_is_optional_and_follows_the_fields() {
-        for version in [None, Some(ClusterVersion::V7), Some(ClusterVersion::V8)] {
-            check_list_of_parts(Manifest { settings: version.map(Settings::at), ..manifest(2, Vec::new()) });
-        }
+        let plain = manifest(2, Vec::new());
+        let shape = Shape { slots: "0-9".parse().ok(), ..plain.shape };
+        let settings = Settings { shard_state: ShardState::Pending(SplitId(5)), ..plain.settings };
+        check_list_of_parts(Manifest { shape, settings, ..plain.clone() });
+        check_list_of_parts(plain);
     }
 
     #[test]
-    fn only_shards_and_splits_use_the_newest_format() {
-        let plain = Manifest { settings: Some(Settings::at(ClusterVersion::V8)), ..manifest(2, Vec::new()) };
-        let in_state = |shard_state| plain.settings.map(|settings| Settings { shard_state, ..settings });
-        let shard = Shape { slots: "0-9".parse().ok(), ..plain.shape };
-        let file = plain.encode();
-        assert!(file[8] == 6 && file[..file.len() - 4].ends_with(b"\x08\x00"), "{file:?}");
-        for (shape, settings, end) in [
-            (plain.shape, in_state(ShardState::Retired(SplitId(5))), &b"\x01\x08\x00\x01\x05\0\0\0\0\0\0\0\0\x00"[..]),
-            (shard, in_state(ShardState::Pending(SplitId(5))), b"\x01\x08\x00\x03\x05\0\0\0\0\0\0\0\0\x01\x030-9"),
-            (shard, plain.settings, b"\x01\x08\x00\x00\0\0\0\0\0\0\0\0\x01\x030-9"),
-            (shard, None, b"\x00\x01\x030-9"),
-        ] {
-            let manifest = Manifest { shape, settings, ..plain.clone() };
-            let file = manifest.encode();
-            assert!(file[8] == 7 && file[..file.len() - 4].ends_with(end), "{file:?}");
-            assert_eq!(manifest.min_version(), ClusterVersion::V8);
-            check_list_of_parts(manifest);
+    fn format_version_is_the_cluster_version() {
+        for version in [ClusterVersion::V9, ClusterVersion::Next] {
+            let manifest = Manifest { settings: Settings::at(version), ..manifest(2, Vec::new()) };
+            assert_eq!(manifest.encode()[8], version as u8);
         }
     }
 

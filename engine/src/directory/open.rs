@@ -2,12 +2,12 @@
 
 use super::create::{EngineOptions, Identity, create};
 use super::{Directory, Format, Stage, hard_links, names};
-use crate::command::{AtomicVersion, ClusterVersion};
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
 use crate::segment::Place;
+use crate::version::{AtomicVersion, ClusterVersion};
 use crate::wal::{LogFiles, LogWriter};
 use parking_lot::Mutex;
 use std::path::Path;
@@ -96,6 +96,9 @@ impl OpenDirectory {
     pub(crate) fn record_version(&self, version: ClusterVersion) -> Result<(), Fault> {
         let _one_at_a_time = self.format_lock.lock();
         if version > self.decided_version() {
+            version.within(self.environment.supported_version).map_err(|release| {
+                Fault::Incompatible(format!("the cluster has been upgraded to {release}; {}", release.advice()))
+            })?;
             hard_links::replace_format(&self.environment, &self.directory, &Format { version, ..self.format })?;
             self.decided_version.set(version);
             tracing::info!(%version, "cluster version raised; earlier releases can no longer open this data directory");

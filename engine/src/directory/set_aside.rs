@@ -6,9 +6,9 @@
 //! ```
 //!
 //! The *old copy* is a data directory of its own, which a restore can read. It lies in `catalog/`, because the data
-//! directory may be a mount point, and release 0.4.0 ignores unknown names only there.
+//! directory may be a mount point.
 //!
-//! Before the commit, the directory is unchanged. After it, no release can open the directory until it starts over.
+//! Before the commit, the directory is unchanged. After it, the directory cannot be opened until it starts over.
 //! The event history and the archive stay in place: neither belongs to one incarnation of a replica.
 
 use super::{Directory, Format, HOLDS, LAZY_RESTORE, Stage, WAL_INDEX, label};

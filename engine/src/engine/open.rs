@@ -80,7 +80,7 @@ impl Engine {
         writes: Option<usize>,
     ) -> Result<(Engine, Opened), Fault> {
         let (data, writer) = OpenDirectory::open(environment, root, options)?;
-        Engine::load(data.place(), data, writer, writes, options.version.is_none())
+        Engine::load(data.place(), data, writer, writes)
     }
 
     /// Loads the newest checkpoint and scans the WAL. `writer` is that of a WAL that was just created.
@@ -89,15 +89,14 @@ impl Engine {
         data: OpenDirectory,
         writer: Option<LogWriter>,
         writes: Option<usize>,
-        allows_placeholder: bool,
     ) -> Result<(Engine, Opened), Fault> {
         let data = Arc::new(data);
         let OpenDirectory { environment, directory, log_files, .. } = &*data;
         directory.renew_images(environment)?;
         directory.put_incoming_aside(environment)?;
-        let (mut retention, manifest) = Retention::load(&data, allows_placeholder)?;
+        let (mut retention, manifest) = Retention::load(&data)?;
         // A copy of a running directory may have a `FORMAT` file that is older than its checkpoint.
-        data.record_version(manifest.min_version())?;
+        data.record_version(manifest.settings.version)?;
         let newest = retention.newest_folder();
         let backup_backed = match &newest {
             Some(newest) => lazy_restore::backup_backed(environment, directory, &manifest, newest)?,

@@ -19,7 +19,7 @@ pub use split::{ShardEntry, SplitReport};
 
 use super::Engine;
 use crate::backup::{BackupFolder, lazy_restore, repository};
-use crate::command::{NEEDS_VERSION_6, RESTORE_ADVICE, ShardState};
+use crate::command::ShardState;
 use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{Directory, Format, OpenDirectory, Stage, names};
@@ -184,10 +184,8 @@ impl RestoreSource {
     }
 
     fn new(environment: &Environment, files: BackupFolder, manifest: Manifest) -> Result<RestoreSource, Fault> {
-        if manifest.settings.is_none() {
-            let shown = files.folder().display();
-            return Err(Fault::Incompatible(format!("{shown} {NEEDS_VERSION_6}; {RESTORE_ADVICE}")));
-        }
+        let supported = manifest.settings.version.within(environment.supported_version);
+        supported.map_err(|release| Fault::unsupported(files.folder(), release))?;
         Ok(RestoreSource { environment: environment.clone(), files, manifest, directory: None })
     }
 
@@ -314,7 +312,7 @@ impl RestoreSource {
         let (disk, backup, id) = (environment.disk.as_ref(), self.files.folder(), format.directory);
         // A backup on read-only storage must still be restorable.
         let unprotected = is_on_demand.then(|| repository::mark_in_use(disk, backup, id, directory.root()));
-        let format = Format { version: result.min_version(), ..format };
+        let format = Format { version: result.settings.version, ..format };
         complete(environment, directory, format).inspect_err(|_| repository::unmark_in_use(disk, backup, id))?;
         Ok(RestoreInfo {
             instance: result.instance,
@@ -399,7 +397,7 @@ impl Engine {
 
 /// Opens the copy, rewrites it and replaces its only checkpoint with the result. Returns that checkpoint's manifest.
 fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
-    let (engine, opened) = Engine::load(data.place(), data, None, None, false)?;
+    let (engine, opened) = Engine::load(data.place(), data, None, None)?;
     opened.check_complete()?;
     let engine = Arc::new(engine);
     let (time_ms, proxies) = rewrite(&engine, None)?;

@@ -51,7 +51,7 @@ pub(crate) fn writeback(engine: &Engine) -> &Writeback {
 /// Opens an engine whose segment files hold at most 1 MiB.
 fn open_with_small_segments(root: &Path, options: EngineOptions) -> Engine {
     let (data, writer) = OpenDirectory::open(Environment::real(), root, options).unwrap();
-    Engine::load(Place { capacity: 1 << 20, ..data.place() }, data, writer, None, false).unwrap().0
+    Engine::load(Place { capacity: 1 << 20, ..data.place() }, data, writer, None).unwrap().0
 }
 
 fn context(number: u64) -> Context {

@@ -20,6 +20,7 @@ pub use faults::Faults;
 
 use super::map::SharedMemory;
 use super::{Disk, DiskFile, Environment, Metadata, Open};
+use crate::version::ClusterVersion;
 use cache::Cache;
 use file::SimFile;
 use names::{NameChange, Node, apply_name_change};
@@ -115,6 +116,7 @@ pub fn environment(seed: u64, max_file_len: usize) -> (Environment, SimDisk, Sim
         disk: Arc::new(disk.clone()),
         clock: Arc::new(clock.clone()),
         random: Arc::new(move || random.lock().random()),
+        supported_version: ClusterVersion::NEWEST,
     };
     (environment, disk, clock)
 }

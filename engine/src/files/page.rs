@@ -3,39 +3,68 @@
 //! | offset | bytes | field |
 //! | --- | --- | --- |
 //! | 0 | 8 | magic, which identifies the kind of file |
-//! | 8 | 4 | format version |
+//! | 8 | 4 | format version: the first cluster version that can read the file |
 //! | 12 | 4 | length of the body |
 //! | 16 | | body: the postcard-encoded fields |
 //! | 16 + length | 4 | CRC-32 of all preceding bytes |
 //!
 //! Integers are little-endian. A page is padded with zeros to 4 KiB; a small file ends after the CRC.
 
+use crate::error::Fault;
+use crate::version::{ClusterVersion, UnsupportedVersion};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::path::Path;
+use thiserror::Error;
 
 /// Length of a header page, in bytes.
 pub const PAGE_LEN: usize = 4096;
 const BODY: usize = 16;
 
-/// The format version of all file kinds that are not versioned separately.
-pub const FORMAT_VERSION: u32 = 1;
+/// Why a small file or a header page cannot be decoded.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum PageError {
+    /// It is intact, but another release wrote it.
+    #[error("it was written by {0}; {advice}", advice = .0.advice())]
+    Unsupported(UnsupportedVersion),
+    /// It is corrupt, as the text describes.
+    #[error("{0}")]
+    Corrupt(String),
+}
 
-/// Encodes a small file.
+impl PageError {
+    /// Returns the fault for a file that another release may have written. Such a file is refused: treating it as
+    /// corrupt and skipping it would roll back the state.
+    pub fn into_fault(self, path: &Path) -> Fault {
+        match self {
+            PageError::Unsupported(release) => Fault::unsupported(path, release),
+            PageError::Corrupt(what) => Fault::corrupt(path, 0, what),
+        }
+    }
+}
+
+impl From<PageError> for String {
+    fn from(error: PageError) -> String {
+        error.to_string()
+    }
+}
+
+/// Encodes a small file that is the same at all cluster versions.
 ///
 /// # Panics
 /// Panics if the fields cannot be encoded, which is impossible for Skink's types.
 pub fn encode<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
-    encode_version(magic, FORMAT_VERSION, fields)
+    encode_at(magic, ClusterVersion::V9, fields)
 }
 
-/// Encodes a small file with an explicit format version.
+/// Encodes a small file that releases without the cluster version `version` must refuse.
 ///
 /// # Panics
 /// See [`encode`].
-pub fn encode_version<T: Serialize>(magic: &[u8; 8], version: u32, fields: &T) -> Vec<u8> {
+pub fn encode_at<T: Serialize>(magic: &[u8; 8], version: ClusterVersion, fields: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PAGE_LEN);
     bytes.extend_from_slice(magic);
-    bytes.extend_from_slice(&version.to_le_bytes());
+    bytes.extend_from_slice(&(version as u32).to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     let Ok(mut bytes) = postcard::to_extend(fields, bytes) else { panic!("encoding plain data cannot fail") };
     let len = u32::try_from(bytes.len() - BODY).unwrap_or(u32::MAX);
@@ -50,14 +79,7 @@ pub fn encode_version<T: Serialize>(magic: &[u8; 8], version: u32, fields: &T) -
 /// # Panics
 /// Panics if the fields do not fit in a page.
 pub fn encode_page<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
-    pad(encode(magic, fields))
-}
-
-/// Pads an encoded header to [`PAGE_LEN`].
-///
-/// # Panics
-/// Panics if it is longer.
-pub fn pad(mut bytes: Vec<u8>) -> Vec<u8> {
+    let mut bytes = encode(magic, fields);
     assert!(bytes.len() <= PAGE_LEN, "a header must fit in a page");
     bytes.resize(PAGE_LEN, 0);
     bytes
@@ -66,25 +88,21 @@ pub fn pad(mut bytes: Vec<u8>) -> Vec<u8> {
 /// Decodes a small file or a header page.
 ///
 /// # Errors
-/// Returns a human-readable description of the problem.
-pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, String> {
-    decode_version(magic, FORMAT_VERSION, bytes).map(|(fields, _)| fields)
+/// The bytes are corrupt, or another release wrote them.
+pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, PageError> {
+    decode_with_padding(magic, bytes).map(|(fields, _)| fields)
 }
 
-/// Like [`decode`], with an explicit format version. Also returns the bytes after the checksum.
-pub fn decode_version<'b, T: DeserializeOwned>(
+/// Like [`decode`], but also returns the bytes after the checksum.
+pub fn decode_with_padding<'b, T: DeserializeOwned>(
     magic: &[u8; 8],
-    version: u32,
     bytes: &'b [u8],
-) -> Result<(T, &'b [u8]), String> {
+) -> Result<(T, &'b [u8]), PageError> {
     // Check the version after the checksum, so that a flipped bit is not mistaken for another version.
-    let (found, body, padding) = open(magic, bytes)?;
-    if found != version {
-        return Err(format!(
-            "it has format version {found}, this program reads version {version}: use the program that wrote it"
-        ));
-    }
-    let fields = postcard::from_bytes(body).map_err(|error| format!("its header cannot be decoded: {error}"))?;
+    let (version, body, padding) = open(magic, bytes).map_err(PageError::Corrupt)?;
+    ClusterVersion::try_from(u16::try_from(version).unwrap_or(u16::MAX)).map_err(PageError::Unsupported)?;
+    let fields = postcard::from_bytes(body)
+        .map_err(|error| PageError::Corrupt(format!("its header cannot be decoded: {error}")))?;
     Ok((fields, padding))
 }
 
@@ -106,14 +124,9 @@ fn open<'b>(magic: &[u8; 8], bytes: &'b [u8]) -> Result<(u32, &'b [u8], &'b [u8]
     Ok((version, body, &bytes[end + 4..]))
 }
 
-/// Returns the format version of a small file or a header page, if it is intact.
-pub fn version_of(magic: &[u8; 8], bytes: &[u8]) -> Option<u32> {
-    open(magic, bytes).ok().map(|(version, ..)| version)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{PAGE_LEN, decode, decode_version, encode, encode_page, encode_version, version_of};
+    use super::{PAGE_LEN, PageError, UnsupportedVersion, decode, encode, encode_page};
 
     #[test]
     fn page_round_trips_and_detects_corruption() {
@@ -125,7 +138,8 @@ mod tests {
         for bit in 0..small.len() * 8 {
             let mut damaged = small.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode::<(u64, String)>(b"SKINKTST", &damaged).is_err(), "bit {bit}");
+            let decoded = decode::<(u64, String)>(b"SKINKTST", &damaged);
+            assert!(matches!(decoded, Err(PageError::Corrupt(_))), "bit {bit}: {decoded:?}");
         }
         for len in 0..small.len() {
             assert!(decode::<(u64, String)>(b"SKINKTST", &small[..len]).is_err());
@@ -133,22 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn error_names_unsupported_version() {
-        let mut page = encode(b"SKINKTST", &1_u8);
-        page[8] = 2;
-        let end = page.len() - 4;
-        let crc = crc32fast::hash(&page[..end]);
-        page[end..].copy_from_slice(&crc.to_le_bytes());
-        assert!(decode::<u8>(b"SKINKTST", &page).unwrap_err().contains("version 2, this program reads version 1:"));
-    }
-
-    #[test]
-    fn file_kinds_can_have_own_versions() {
-        let page = encode_version(b"SKINKTST", 2, &7_u8);
-        assert_eq!(decode_version(b"SKINKTST", 2, &page), Ok((7_u8, &[][..])));
-        let refusal = decode_version::<u8>(b"SKINKTST", 3, &page).unwrap_err();
-        assert!(refusal.contains("version 2, this program reads version 3:"), "{refusal}");
-        assert_eq!(version_of(b"SKINKTST", &page), Some(2));
-        assert_eq!(version_of(b"SKINKTST", &page[..page.len() - 1]), None, "a corrupt page's version is not trusted");
+    fn intact_page_of_another_release_is_not_corrupt() {
+        for (version, release) in [(1, UnsupportedVersion::Older), (11, UnsupportedVersion::Newer(11))] {
+            let mut page = encode(b"SKINKTST", &1_u8);
+            page[8] = version;
+            let end = page.len() - 4;
+            let crc = crc32fast::hash(&page[..end]);
+            page[end..].copy_from_slice(&crc.to_le_bytes());
+            assert_eq!(decode::<u8>(b"SKINKTST", &page), Err(PageError::Unsupported(release)));
+        }
     }
 }

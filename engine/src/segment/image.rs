@@ -2,7 +2,7 @@
 //!
 //! | part | bytes | |
 //! | --- | --- | --- |
-//! | header page | 4096 | [`ImageHeader`], then the counts per space |
+//! | header page | 4096 | [`ImageHeader`] |
 //! | buckets | 64 each | 12 tags of a byte, 4 zeros, 12 offsets of 4 bytes, 0 for free |
 //! | sorted | 4 each | slot numbers (bucket * 12 + place) in key order |
 //!
@@ -29,8 +29,6 @@ use std::convert::Infallible;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: &[u8; 8] = b"SKINKIDX";
-/// Version 1 is also read. Its header has no counts per space, and all its keys are in space 0.
-const VERSION: u32 = 2;
 /// Length of a bucket, and of a line of the sorted part.
 const LINE: usize = 64;
 const PLACES: usize = 12;
@@ -60,19 +58,11 @@ pub struct ImageHeader {
 
 impl ImageHeader {
     fn encode(&self) -> Vec<u8> {
-        page::pad(page::encode_version(MAGIC, VERSION, &(self, self.totals.spaces)))
+        page::encode_page(MAGIC, self)
     }
 
     fn decode(bytes: &[u8]) -> Result<ImageHeader, String> {
-        let (mut header, spaces) = if page::version_of(MAGIC, bytes) == Some(1) {
-            let (header, _) = page::decode_version::<ImageHeader>(MAGIC, 1, bytes)?;
-            let spaces = header.totals.in_default_space();
-            (header, spaces)
-        } else {
-            page::decode_version(MAGIC, VERSION, bytes)?.0
-        };
-        header.totals.spaces = spaces;
-        Ok(header)
+        Ok(page::decode(MAGIC, bytes)?)
     }
 }
 

@@ -227,7 +227,8 @@ fn map(place: &Place, cut: &SegmentCut, path: &Path) -> Result<Appender, Fault> 
 
 fn check_header(place: &Place, id: SegmentId, generation: Generation, file: &AppendFile) -> Result<(), Fault> {
     let page = file.appender.get(0, PAGE_LEN).ok_or_else(|| file.damaged(0, "file is shorter than its header"))?;
-    let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| file.damaged(0, &what))?;
+    let header: SegmentFileHeader =
+        page::decode(SEGMENT_MAGIC, page).map_err(|error| file.damaged(0, &error.to_string()))?;
     let expected = place.header(id, generation);
     if header != expected {
         return Err(file.damaged(0, &format!("file header is ({header}), expected ({expected})")));

@@ -16,8 +16,7 @@ pub struct Totals {
     pub expiring_records: u64,
     /// Order-independent sum of the live records' content hashes; equal on all replicas.
     pub digest: u64,
-    /// The counts per space. Manifests and images encode them after all other fields.
-    #[serde(skip)]
+    /// The counts per space.
     pub spaces: SpaceCounts,
 }
 
@@ -58,8 +57,8 @@ impl Totals {
         }
     }
 
-    /// Returns the counts per space if all keys are in space 0, as in the format versions that have no such counts.
-    pub(crate) fn in_default_space(&self) -> SpaceCounts {
+    /// Returns the counts per space if all keys are in space 0.
+    fn in_default_space(&self) -> SpaceCounts {
         let count = SpaceCount { keys: self.live_records as u32, expiring: self.expiring_records as u32 };
         (vec![(Space::DEFAULT, count)], 0).into()
     }

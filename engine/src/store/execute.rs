@@ -42,7 +42,7 @@ impl Store {
             return self.change_settings(&command.action, context.revision);
         }
         if let Some(Prepared { reply, effects, messages, work }) =
-            command.prepared(context, || self.evaluation_settings().version, || self.is_in_order(context.revision))
+            command.prepared(context, || self.is_in_order(context.revision))
         {
             debug_assert!(
                 !command.is_transaction()
@@ -60,7 +60,7 @@ impl Store {
         }
         // Evaluating the refusal would lock and install all segments.
         if let Action::Apply(apply) = &command.action
-            && let Some(reply) = apply.refusal(context, self.evaluation_settings().version)
+            && let Some(reply) = apply.refusal(context)
         {
             return Ok(reply);
         }
@@ -325,8 +325,8 @@ impl Store {
         let is_chunked = stored.is_some_and(|stored| stored.value_type == ValueType::ChunkedString);
         let size = Size { is_chunked, ..Size::of_string(stored.map_or(0, Stored::value_len)) };
         let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Stored::collection) else { return size };
-        let longest = tree.map(|tree| self.long_nodes.longest(tree)).unwrap_or_default();
-        Size { elements, data_len, longest_leaf: longest.leaf.into(), longest_branch: longest.branch.into(), ..size }
+        let longest_leaf = tree.map_or(0, |tree| self.long_nodes.longest(tree)).into();
+        Size { elements, data_len, longest_leaf, ..size }
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is

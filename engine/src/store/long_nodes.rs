@@ -11,16 +11,9 @@ const LONG_NODE: usize = CHUNK_LEN + 512;
 /// Beyond this many trees, the oldest is forgotten until it gets another long node.
 const MAX_TREES: usize = 1 << 16;
 
-/// The bytes of the longest leaf and branch that a tree has had, or 0 if none was long.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Longest {
-    pub(super) leaf: u32,
-    pub(super) branch: u32,
-}
-
-/// The longest nodes of each tree.
+/// The bytes of the longest node that each tree has had. Only leaves can be long.
 #[derive(Default)]
-pub(super) struct LongNodes(Mutex<BTreeMap<TreeId, Longest>>);
+pub(super) struct LongNodes(Mutex<BTreeMap<TreeId, u32>>);
 
 impl LongNodes {
     /// Takes note of an effect that is being applied.
@@ -49,13 +42,12 @@ impl LongNodes {
                 trees.pop_first();
             }
             let longest = trees.entry(node.tree()).or_default();
-            // A node starts with its height.
-            let longest = if value[0] == 0 { &mut longest.leaf } else { &mut longest.branch };
             *longest = (value.len() as u32).max(*longest);
         }
     }
 
-    pub(super) fn longest(&self, tree: TreeId) -> Longest {
+    /// Returns the bytes of the longest node that a tree has had, or 0 if none was long.
+    pub(super) fn longest(&self, tree: TreeId) -> u32 {
         self.0.lock().get(&tree).copied().unwrap_or_default()
     }
 }

@@ -12,18 +12,15 @@ use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, SegmentId};
 use crate::position::LogPosition;
 use crate::segment::{Image, Place, Record, Segment, SegmentCut, Totals, check_segment_file};
+use crate::version::ClusterVersion;
 use crate::wal::{self, BodyReader, FrameHead, FrameKind, HEAD_LEN, LogFiles, LogOptions, LogWriter, WalIndex};
 use std::path::Path;
 use std::sync::Arc;
 
 /// Wraps `body` in a valid small file or header page.
 fn page_around(magic: &[u8; 8], body: &[u8]) -> Vec<u8> {
-    page_of_version(magic, page::FORMAT_VERSION, body)
-}
-
-fn page_of_version(magic: &[u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     let mut bytes = magic.to_vec();
-    bytes.extend_from_slice(&version.to_le_bytes());
+    bytes.extend_from_slice(&(ClusterVersion::NEWEST as u32).to_le_bytes());
     bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
     bytes.extend_from_slice(body);
     let crc = crc32fast::hash(&bytes);
@@ -43,10 +40,8 @@ pub fn page(data: &[u8]) {
 
 /// Fuzzes the manifest decoder with `data` as the body.
 pub fn manifest(data: &[u8]) {
-    for version in crate::directory::manifest::VERSION_WITHOUT_SPACES..=crate::directory::manifest::VERSION {
-        if let Ok(manifest) = Manifest::decode(&page_of_version(b"SKINKMAN", version, data)) {
-            assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
-        }
+    if let Ok(manifest) = Manifest::decode(&page_around(b"SKINKMAN", data)) {
+        assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
 }
 
@@ -55,12 +50,10 @@ pub fn manifest(data: &[u8]) {
 pub fn image(data: &[u8]) {
     read_image(data.to_vec());
     let (header, body) = data.split_at(data.len() / 2);
-    for version in [1, 2] {
-        let mut file = page_of_version(b"SKINKIDX", version, header);
-        file.resize(file.len().max(PAGE_LEN), 0);
-        file.extend_from_slice(body);
-        read_image(file);
-    }
+    let mut file = page_around(b"SKINKIDX", header);
+    file.resize(file.len().max(PAGE_LEN), 0);
+    file.extend_from_slice(body);
+    read_image(file);
 }
 
 fn read_image(mut file: Vec<u8>) {
@@ -229,8 +222,12 @@ fn log_bytes(data: &[u8]) -> Vec<u8> {
 
 fn environment(max_file_len: usize) -> (Environment, SimDisk) {
     let disk = SimDisk::new(1, max_file_len.next_multiple_of(BLOCK));
-    let environment =
-        Environment { disk: Arc::new(disk.clone()), clock: Arc::new(SimClock::default()), random: Arc::new(|| EPOCH) };
+    let environment = Environment {
+        disk: Arc::new(disk.clone()),
+        clock: Arc::new(SimClock::default()),
+        random: Arc::new(|| EPOCH),
+        ..Environment::real()
+    };
     (environment, disk)
 }
 

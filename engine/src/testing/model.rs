@@ -33,12 +33,12 @@ use crate::command::family::list::ListOperation;
 use crate::command::family::set::SetOperation;
 use crate::command::family::stream::{StreamCommand, StreamOperation};
 use crate::command::{
-    Action, ClusterVersion, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand,
-    ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_V7_KEY_LEN, Range, RangeQuery, Reply, SetCommand, Settings,
-    StringCommand,
+    Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
+    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, Settings, StringCommand,
 };
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
+use crate::version::ClusterVersion;
 use bytes::Bytes;
 
 type Checked<T = Reply> = Result<T, CommandError>;
@@ -93,16 +93,12 @@ impl Model {
     pub fn execute(&mut self, command: &Command, context: Context) -> Reply {
         let names = names(command);
         let longest = names.iter().map(|name| name.len()).max().unwrap_or(0);
-        let (is_version_7, before) =
-            (self.settings.version == ClusterVersion::V7, (longest > MAX_KEY_LEN).then(|| self.clone()));
+        let before = (longest > MAX_KEY_LEN).then(|| self.clone());
         if let Some(reply) = shard_state::refusal(self.settings.shard_state, command, context) {
             return reply;
         }
         let mut execution = Execution { model: self, database: command.database, context };
         let result = match &command.action {
-            _ if is_version_7 && longest > MAX_V7_KEY_LEN => {
-                Err(CommandError::KeyTooLong { len: longest, max: MAX_V7_KEY_LEN })
-            }
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
@@ -277,10 +273,7 @@ struct Execution<'a> {
 
 impl Execution<'_> {
     fn portion(&self) -> Portion {
-        match self.model.settings.version {
-            ClusterVersion::V7 => Portion(usize::MAX),
-            ClusterVersion::V8 => Portion((64 * self.context.max_value_len).min(32 << 20)),
-        }
+        Portion((64 * self.context.max_value_len).min(32 << 20))
     }
 
     fn key(&self, name: &Bytes) -> KeyBuf {

@@ -1,12 +1,13 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{
-    ClusterVersion, Command, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome, Range,
-    Reply, Settings, ShardState, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
+    Command, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome, Range, Reply, Settings,
+    ShardState, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
+use crate::version::ClusterVersion;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;

@@ -27,8 +27,8 @@ use super::state::{Record, Records};
 use crate::command::family::sorted_set::SortedSetOperation;
 use crate::command::family::stream::{Reader, SEEN_PRECISION_MS};
 use crate::command::{
-    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, MAX_V7_KEY_LEN, Publish, SortedSetCommand, StreamCommand,
-    Transaction, Unmet,
+    Action, Command, Condition, Context, Expiry, MAX_KEY_LEN, Publish, SortedSetCommand, StreamCommand, Transaction,
+    Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -192,13 +192,13 @@ fn unmet() -> impl Strategy<Value = Unmet> {
     select(vec![Unmet::Skip, Unmet::Fail])
 }
 
-/// Generates one of about twenty keys, or rarely a key at or just above the length limit of a version.
+/// Generates one of about twenty keys, or rarely a key at or just above the length limit.
 pub fn key() -> impl Strategy<Value = Bytes> {
     let usual = select(vec![&b""[..], b"a", b"aa", b"ab", b"b", b"ba", b"c", b"a*", b"a%", b"\xff", b"\xff\xff"]);
     prop_oneof![
         200 => usual.prop_map(Bytes::from_static),
         60 => select(collection::KEYS).prop_map(Bytes::from),
-        1 => select(vec![MAX_V7_KEY_LEN, MAX_V7_KEY_LEN + 1, MAX_KEY_LEN, MAX_KEY_LEN + 1])
+        1 => select(vec![MAX_KEY_LEN, MAX_KEY_LEN + 1])
             .prop_map(|len| Bytes::from(vec![b'k'; len])),
     ]
 }

@@ -1,9 +1,7 @@
 //! Golden tests of the on-disk formats: existing files are readable, and new files match them byte for byte.
 //!
 //! The fixtures in `tests/golden` are data directories and a WAL, without the trailing zeros of preallocated files.
-//! After a deliberate format change, regenerate them with
-//! `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test integration written`.
-//! The fixtures of a released version must stay readable, so a new version gets a new folder.
+//! After a deliberate format change, regenerate them with `just golden`.
 
 mod trace;
 
@@ -12,10 +10,9 @@ use skink_engine::backup::verify::verify;
 use skink_engine::command::family::hash::HashOperation;
 use skink_engine::command::family::keyspace::ExpiryRule;
 use skink_engine::command::{
-    Action, ClusterVersion, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put,
-    PutMode, Range, RangeQuery, Reply, Settings, StringCommand, Unmet,
+    Action, Command, Condition, Context, DatabaseCommand, Expiry, HashCommand, KeyspaceCommand, Put, PutMode, Range,
+    RangeQuery, Reply, StringCommand, Unmet,
 };
-use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::sim::{SimClock, SimDisk};
@@ -23,6 +20,7 @@ use skink_engine::env::{Disk, Environment, Open};
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::version::ClusterVersion;
 use skink_engine::wal::{BodyReader, FrameKind, LogFiles, LogOptions, LogWriter, scan};
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,19 +29,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const BLOCK: usize = 4096;
-/// Written by 0.3.0. Its segments, images and WAL are also what this release writes.
-const DIRECTORY: &str = "version-4/directory";
-/// Written by 0.2.0, with the same keys in database 0 and no others.
-const DIRECTORY_WITHOUT_SPACES: &str = "version-3/directory";
-const CHECKPOINT: &str = "checkpoints/0000000000000072";
-const LOG: &str = "version-1/log";
+const DIRECTORY: &str = "directory";
+const CHECKPOINT: &str = "checkpoints/0000000000000073";
+const NOTIFICATIONS: &str = "Egx";
+const LOG: &str = "log";
 const TIME_MS: u64 = 1_700_000_000_000;
 const OPTIONS: EngineOptions = EngineOptions {
     segments: 2,
     log_file_len: 128 << 10,
     max_value_len: 16 << 10,
     identity: None,
-    version: Some(ClusterVersion::V7),
+    version: ClusterVersion::NEWEST,
     slots: None,
 };
 const LOG_OPTIONS: LogOptions = LogOptions { file_len: 8 * BLOCK as u64, spares: 0 };
@@ -64,6 +60,7 @@ fn environment() -> (Environment, SimDisk) {
         disk: Arc::new(disk.clone()),
         clock: Arc::new(SimClock::default()),
         random: Arc::new(move || next.fetch_add(1, Ordering::Relaxed)),
+        supported_version: ClusterVersion::NEWEST,
     };
     (environment, disk)
 }
@@ -176,6 +173,7 @@ fn after_images() -> Vec<Command> {
             rule: ExpiryRule::Always,
         }),
         Command::from(KeyspaceCommand::Delete { keys: vec!["key:00".into()] }),
+        Command::from(Action::SetNotifications(NOTIFICATIONS.parse().unwrap())),
     ]
 }
 
@@ -248,126 +246,41 @@ fn make_directory(environment: &Environment) -> Vec<(Bytes, Bytes, u64, u64)> {
 }
 
 #[test]
-fn written_segments_images_and_wal_match_fixture() {
+fn directory_is_written_and_read_as_in_the_fixture() {
     let (environment, disk) = environment();
-    make_directory(&environment);
-    let mut expected = read_fixtures(DIRECTORY);
-    // Only these depend on the cluster version.
-    expected.retain(|name, _| !name.ends_with("FORMAT") && !name.ends_with("MANIFEST"));
-    let is_compared =
-        |name: &Path| (name.starts_with(CHECKPOINT) || name.starts_with("log")) && !name.ends_with("MANIFEST");
-    assert!(files_of(&disk, root(), is_compared) == expected);
+    let expected = make_directory(&environment);
+    let is_compared = |name: &Path| [CHECKPOINT, "log", "FORMAT"].iter().any(|part| name.starts_with(part));
+    expect_fixtures(DIRECTORY, &files_of(&disk, root(), is_compared));
+    check_directory(&expected);
+    check_images();
+    check_manifests_of_other_releases();
 }
 
-#[test]
-fn files_written_at_each_version_match_fixtures_and_are_readable() {
-    check_finalized(ClusterVersion::V7, "version-5/directory");
-    check_finalized(ClusterVersion::V8, "version-6/directory");
-}
-
-/// Checks the files of [`DIRECTORY`] that change when it is raised to `version` and takes another checkpoint.
-fn check_finalized(version: ClusterVersion, fixture: &str) {
+/// Returns a disk with the data directory of the fixture.
+fn fixture_directory() -> (Environment, SimDisk) {
     let (environment, disk) = environment();
-    put_directory(&disk, DIRECTORY);
-    let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(version) };
-    let (engine, opened) = Engine::open(environment.clone(), root(), OPTIONS).unwrap();
-    engine.record_version(settings.version).unwrap();
-    let actions = [Action::Finalize(settings.version), Action::SetNotifications(settings.notifications)];
-    execute(&engine, &actions.map(Command::from), 73);
-    let cut = engine
-        .checkpoints()
-        .cut(Instance::new(74).unwrap(), TIME_MS + 74, opened.writer.end(), PROXIES.to_vec(), ORDERING.to_vec())
-        .unwrap();
-    engine.checkpoint(&cut, true).unwrap();
-    let changed = ["FORMAT", "checkpoints/0000000000000074/MANIFEST"].map(Path::new);
-    expect_fixtures(fixture, &files_of(&disk, root(), |name| changed.contains(&name)));
-    drop((engine, opened, cut));
-    let (engine, _) = Engine::open(environment, root(), OPTIONS).unwrap();
-    assert_eq!(
-        (engine.format().version, engine.store().settings(), engine.store().key_count()),
-        (settings.version, settings, 67)
-    );
+    put_fixtures(&disk, DIRECTORY);
+    disk.create_folder(&root().join("segments")).unwrap();
+    (environment, disk)
 }
 
-#[test]
-fn older_manifest_version_is_refused() {
-    for version in [1, 2] {
-        let (environment, disk) = environment();
-        put_directory(&disk, DIRECTORY);
-        let path = root().join("checkpoints/0000000000000072/MANIFEST");
+/// Startup must not take such a manifest for a corrupt one, which it would skip.
+fn check_manifests_of_other_releases() {
+    for (version, release) in [(7, "skink 0.5.0 or older"), (11, "a newer version of skink, at cluster version 11")] {
+        let (environment, disk) = fixture_directory();
+        let path = Manifest::path(&root().join(CHECKPOINT));
         let mut bytes = disk.read(&path, u64::MAX).unwrap();
         bytes[8] = version;
         let (checked, crc) = bytes.split_last_chunk_mut().unwrap();
         *crc = crc32fast::hash(checked).to_le_bytes();
         disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
-        let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap().to_string();
-        let expected = format!("older version of skink: it has format version {version}, this program reads version 7");
-        assert!(refusal.contains(&expected), "{refusal}");
+        let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap();
+        assert!(matches!(&refusal, Fault::Incompatible(text) if text.contains(release)), "{refusal}");
     }
 }
 
-#[test]
-fn directory_fixture_is_readable() {
-    check_directory(DIRECTORY, 67);
-    check_directory(DIRECTORY_WITHOUT_SPACES, 65);
-}
-
-#[test]
-fn directory_whose_checkpoint_is_at_version_6_is_refused() {
-    for is_finalized in [false, true] {
-        let (environment, disk) = environment();
-        put_fixtures(&disk, DIRECTORY);
-        disk.create_folder(&root().join("segments")).unwrap();
-        if is_finalized {
-            finalize_format(&disk);
-        }
-        for version in [OPTIONS.version, None] {
-            let refusal =
-                Engine::open(environment.clone(), root(), EngineOptions { version, ..OPTIONS }).err().unwrap();
-            assert!(matches!(&refusal, Fault::Incompatible(text) if text.contains("skink 0.4.0")), "{refusal}");
-        }
-    }
-}
-
-#[test]
-fn placeholder_is_opened_only_by_a_replica_that_waits_for_a_state() {
-    let (environment, _) = environment();
-    for _ in 0..2 {
-        let (_, opened) =
-            Engine::open(environment.clone(), root(), EngineOptions { version: None, ..OPTIONS }).unwrap();
-        assert_eq!(opened.manifest.settings, None);
-    }
-    assert_eq!(Directory::at(root()).read_format(&environment).unwrap().version, ClusterVersion::OLDEST);
-    assert!(matches!(Engine::open(environment, root(), OPTIONS), Err(Fault::Incompatible(_))));
-}
-
-fn overwrite(disk: &SimDisk, path: &Path, bytes: &[u8]) {
-    disk.remove_file(path).unwrap();
-    let file = disk.open(path, Open::CreateNew).unwrap();
-    file.allocate(bytes.len() as u64).unwrap();
-    file.write_all_at(bytes, 0).unwrap();
-}
-
-fn finalize_format(disk: &SimDisk) {
-    overwrite(disk, &root().join("FORMAT"), &fs::read(fixtures("version-5/directory/FORMAT")).unwrap());
-}
-
-/// Creates a data directory from a fixture, as it is after finalization to version 7 and another checkpoint.
-fn put_directory(disk: &SimDisk, name: &str) {
-    put_fixtures(disk, name);
-    disk.create_folder(&root().join("segments")).unwrap();
-    finalize_format(disk);
-    let folder = root().join(CHECKPOINT);
-    let settings = Some(Settings::at(ClusterVersion::V7));
-    let manifest = Manifest { settings, ..Manifest::read(disk, &folder).unwrap() };
-    overwrite(disk, &Manifest::path(&folder), &manifest.encode());
-}
-
-fn check_directory(name: &str, keys: u64) {
-    let (environment, _) = environment();
-    let expected = make_directory(&environment);
-    let (environment, disk) = self::environment();
-    put_directory(&disk, name);
+fn check_directory(expected: &[(Bytes, Bytes, u64, u64)]) {
+    let ((environment, _), keys) = (fixture_directory(), 67);
     let report = verify(&environment, root()).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
     assert_eq!((report.segment_files, report.keys), (2, keys));
@@ -379,14 +292,13 @@ fn check_directory(name: &str, keys: u64) {
     assert!(opened.manifest.is_clean_stop && opened.log.frames.is_empty() && opened.log.torn == 0);
     assert_eq!(opened.manifest.keys(), keys);
     assert_eq!((engine.store().key_count(), engine.store().orphan_count()), (keys, 0));
-    if name == DIRECTORY {
-        assert_eq!(engine.store().key_count_in(Space::ANCHORS), 1);
-        for (database, _) in HASHES {
-            assert_eq!(
-                on_hash(&engine, 0, database, HashOperation::Get { field: "field:1".into() }),
-                Reply::Bytes(vec![b'v'; 100].into())
-            );
-        }
+    assert_eq!(engine.store().settings().notifications, NOTIFICATIONS.parse().unwrap());
+    assert_eq!(engine.store().key_count_in(Space::ANCHORS), 1);
+    for (database, _) in HASHES {
+        assert_eq!(
+            on_hash(&engine, 0, database, HashOperation::Get { field: "field:1".into() }),
+            Reply::Bytes(vec![b'v'; 100].into())
+        );
     }
     assert_eq!(
         (engine.store().key_count_in(Space::DEFAULT), engine.store().expiring_count_in(Space::DEFAULT)),
@@ -400,8 +312,7 @@ fn check_directory(name: &str, keys: u64) {
     assert_eq!(version("number").1, "-7");
     assert!(!found.iter().any(|entry| entry.0 == "deleted" || entry.0 == "key:00"));
     // Without the images, the records alone yield the same state.
-    let (environment, disk) = self::environment();
-    put_directory(&disk, name);
+    let (environment, disk) = fixture_directory();
     for path in disk.paths().iter().filter(|path| path.extension().is_some_and(|extension| extension == "idx")) {
         disk.remove_file(path).unwrap();
     }
@@ -409,19 +320,13 @@ fn check_directory(name: &str, keys: u64) {
     assert_eq!(entries(&engine), expected);
 }
 
-#[test]
-fn fixture_images_are_valid() {
-    check_images(DIRECTORY);
-    check_images(DIRECTORY_WITHOUT_SPACES);
-}
-
-fn check_images(name: &str) {
-    let images = read_fixtures(name).into_keys().filter(|path| path.extension().is_some_and(|found| found == "idx"));
+fn check_images() {
+    let images =
+        read_fixtures(DIRECTORY).into_keys().filter(|path| path.extension().is_some_and(|found| found == "idx"));
     assert_eq!(images.count(), 2);
-    // A corrupt image only costs time, so a format change would not fail the test above. Verify the images explicitly.
-    let (environment, disk) = environment();
-    put_fixtures(&disk, name);
-    let folder = Manifest::folder(&root().join("checkpoints"), Instance::new(72).unwrap());
+    // A corrupt image only costs time, so a format change would not fail the other checks. Verify the images explicitly.
+    let (environment, disk) = fixture_directory();
+    let folder = root().join(CHECKPOINT);
     let report = verify(&environment, &folder).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
     let image = disk.paths().into_iter().find(|path| path.extension().is_some_and(|found| found == "idx")).unwrap();
@@ -446,7 +351,7 @@ fn log_frames() -> Vec<(FrameKind, Vec<u8>)> {
 }
 
 #[test]
-fn written_wal_matches_fixture() {
+fn wal_is_written_and_read_as_in_the_fixture() {
     let (environment, disk) = environment();
     disk.create_folder(root()).unwrap();
     let mut writer = LogWriter::create(log_files(&environment)).unwrap();
@@ -461,11 +366,8 @@ fn written_wal_matches_fixture() {
     let files = files_of(&disk, root(), |_| true);
     assert_eq!(files.len(), 2);
     expect_fixtures(LOG, &files);
-}
 
-#[test]
-fn wal_fixture_is_readable() {
-    let (environment, disk) = environment();
+    let (environment, disk) = self::environment();
     put_fixtures(&disk, LOG);
     let files = log_files(&environment);
     let found = scan(&files, LogPosition::new(BLOCK as u64), false).unwrap();

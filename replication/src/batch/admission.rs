@@ -385,8 +385,8 @@ impl Admission {
         self.combine(&mut state);
     }
 
-    /// Records a peer's report, or `None` if it runs a release that sends none.
-    pub(crate) fn on_report(&self, peer: ReplicaId, report: Option<Resources>) {
+    /// Records a peer's report.
+    pub(crate) fn on_report(&self, peer: ReplicaId, report: Resources) {
         let mut state = self.state.lock();
         state.members.set_report(peer, report);
         self.combine(&mut state);

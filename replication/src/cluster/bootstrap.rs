@@ -19,10 +19,10 @@
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::ClusterVersion;
 use skink_engine::engine::ShardEntry;
 use skink_engine::key::slot::SlotSet;
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use std::collections::BTreeMap;
 
 /// The immutable parameters that a cluster was founded with.
@@ -38,12 +38,10 @@ pub struct Founding {
     pub max_value_len: u32,
     /// The founders in ascending order, each with its disk id.
     pub disks: Vec<(ReplicaId, u64)>,
-    /// The cluster version of the empty state, from which a replica with an empty directory may replay the log. `None`
-    /// if it must receive a state instead: the cluster began with a restored one, or at cluster version 6.
-    #[serde(skip)]
-    pub version: Option<ClusterVersion>,
+    /// The cluster version of the empty state, from which a replica with an empty directory may replay the log. If the
+    /// cluster began with a restored state, it is the version of that.
+    pub version: ClusterVersion,
     /// The slots of a shard; `None` if the cluster is not one.
-    #[serde(skip)]
     pub slots: Option<SlotSet>,
 }
 
@@ -75,6 +73,19 @@ pub struct Label {
 }
 
 impl Label {
+    /// Encodes the label with postcard.
+    pub fn encode(&self) -> Vec<u8> {
+        extend(Vec::new(), self)
+    }
+
+    /// Decodes a label.
+    ///
+    /// # Errors
+    /// The bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Label, String> {
+        decode_body("a label", bytes)
+    }
+
     /// Returns whether this disk took part in founding the cluster.
     pub fn is_founder(&self) -> bool {
         self.founding.as_ref().is_some_and(|founding| founding.disks.contains(&(self.own, self.disk)))
@@ -94,6 +105,8 @@ pub struct Restored {
     pub instance: Instance,
     /// Digest of the state.
     pub digest: u64,
+    /// Its cluster version.
+    pub version: ClusterVersion,
     /// The parameters to found the cluster with.
     pub wish: Wish,
 }
@@ -118,11 +131,23 @@ pub struct Announcement {
     /// The peers that the replica has dialed successfully while it waits to join a cluster.
     pub reached: Vec<ReplicaId>,
     /// The shard that the replica was started for, until it joins a cluster.
-    #[serde(skip)]
     pub shard: Option<ShardEntry>,
 }
 
 impl Announcement {
+    /// Encodes the announcement with postcard.
+    pub fn encode(&self) -> Vec<u8> {
+        extend(Vec::new(), self)
+    }
+
+    /// Decodes an announcement.
+    ///
+    /// # Errors
+    /// The bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Announcement, String> {
+        decode_body("an announcement", bytes)
+    }
+
     /// Returns the slots of the replica's cluster, or those that it was started for. `None` if it is not a shard.
     pub fn slots(&self) -> Option<SlotSet> {
         self.founding.as_ref().map_or(self.shard.map(|shard| shard.slots), |founding| founding.slots)
@@ -163,56 +188,6 @@ impl Found {
         }
     }
 }
-
-/// Implements the encoding of a type that may hold a [`Founding`]. It has a format number for a value without a
-/// cluster version, and one for each version, so that an older release reports a newer format. The last number is for
-/// a shard, and also covers the type's `$field`.
-macro_rules! coded {
-    ($($name:ident: $what:literal, $plain:literal, $v7:literal, $v8:literal, $shard:literal $(+ $field:ident)?);*) => {
-        $(impl $name {
-            /// Encodes the value as a format version byte followed by postcard.
-            pub fn encode(&self) -> Vec<u8> {
-                let (version, slots) = self.founding.as_ref().map_or((None, None), |it| (it.version, it.slots));
-                if slots.is_some() $(|| self.$field.is_some())? {
-                    return extend(vec![$shard], &(self, version, slots $(, self.$field)?));
-                }
-                match version {
-                    None => extend(vec![$plain], self),
-                    Some(version @ ClusterVersion::V7) => extend(vec![$v7], &(self, version)),
-                    Some(version @ ClusterVersion::V8) => extend(vec![$v8], &(self, version)),
-                }
-            }
-
-            /// Decodes a value.
-            ///
-            /// # Errors
-            /// The bytes are malformed or have an unsupported version.
-            pub fn decode(bytes: &[u8]) -> Result<$name, String> {
-                let (mut value, version, slots): ($name, _, _) = match bytes.split_first() {
-                    Some(($plain, body)) => (decode_body($what, body)?, None, None),
-                    Some(($v7 | $v8, body)) => {
-                        decode_body($what, body).map(|(value, version)| (value, Some(version), None))?
-                    }
-                    Some(($shard, body)) => {
-                        let (value, version, slots $(, $field)?) = decode_body($what, body)?;
-                        $(let value = Self { $field, ..value };)?
-                        (value, version, slots)
-                    }
-                    Some((format, _)) => {
-                        return Err(format!("{} has version {format}, this program reads version {}", $what, $shard));
-                    }
-                    None => return Err(format!("{} is empty", $what)),
-                };
-                if let Some(founding) = &mut value.founding {
-                    (founding.version, founding.slots) = (version, slots);
-                }
-                Ok(value)
-            }
-        })*
-    };
-}
-
-coded!(Label: "a label", 3, 4, 5, 6; Announcement: "an announcement", 6, 7, 8, 9 + shard);
 
 fn decode_body<'a, T: Deserialize<'a>>(what: &str, body: &'a [u8]) -> Result<T, String> {
     match postcard::take_from_bytes(body) {
@@ -259,23 +234,20 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Starts bootstrap for replica `own` on disk `disk`. `members` includes `own`.
-    pub fn new(own: ReplicaId, disk: u64, mut members: Vec<ReplicaId>, wish: Wish) -> Bootstrap {
+    /// Starts bootstrap for replica `own` on disk `disk`. `members` includes `own`. `supported` is the newest cluster
+    /// version that this replica supports.
+    pub fn new(
+        own: ReplicaId,
+        disk: u64,
+        mut members: Vec<ReplicaId>,
+        wish: Wish,
+        supported: ClusterVersion,
+    ) -> Bootstrap {
         members.sort_unstable();
-        Bootstrap {
-            own,
-            disk,
-            members,
-            wish,
-            restored: None,
-            shard: None,
-            empty: BTreeMap::new(),
-            version: ClusterVersion::NEWEST,
-        }
+        Bootstrap { own, disk, members, wish, restored: None, shard: None, empty: BTreeMap::new(), version: supported }
     }
 
-    /// Makes the bootstrap start from a restored state. Every replica gets its cluster version with that state, so the
-    /// founding record has none.
+    /// Makes the bootstrap start from a restored state.
     pub fn with(self, restored: Restored) -> Bootstrap {
         Bootstrap { wish: restored.wish, restored: Some(restored), ..self }
     }
@@ -391,7 +363,7 @@ impl Bootstrap {
         };
         let Wish { cluster, seed, segments, max_value_len } = self.wish;
         let disks = self.members.iter().map(|member| (*member, disk(member))).collect();
-        let version = self.restored.is_none().then_some(self.version);
+        let version = self.restored.map_or(self.version, |restored| restored.version);
         let slots = self.shard.map(|shard| shard.slots);
         let founding = Founding { cluster, seed, segments, max_value_len, disks, version, slots };
         let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
@@ -413,11 +385,17 @@ mod tests {
     }
 
     fn formation(own: u8, disk: u64, members: &[u8]) -> Bootstrap {
-        Bootstrap::new(replica(own), disk, members.iter().map(|member| replica(*member)).collect(), WISH)
+        Bootstrap::new(
+            replica(own),
+            disk,
+            members.iter().map(|member| replica(*member)).collect(),
+            WISH,
+            ClusterVersion::Next,
+        )
     }
 
     fn restored(instance: u64) -> Restored {
-        Restored { instance: Instance::new(instance).unwrap(), digest: 5, wish: WISH }
+        Restored { instance: Instance::new(instance).unwrap(), digest: 5, version: ClusterVersion::V9, wish: WISH }
     }
 
     #[test]
@@ -427,7 +405,7 @@ mod tests {
         assert_eq!(second.heard(replica(1), &first.announcement()), Ok(None));
         let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
         assert_eq!((found.configuration.start(), found.founding.seed), (Instance::new(9).unwrap(), 8));
-        assert_eq!(found.founding.version, None);
+        assert_eq!(found.founding.version, ClusterVersion::V9, "the version of the state");
         let configuration = Some(found.configuration.clone());
         let announcement = Announcement { configuration, ..formed(&found.founding, &first) };
         assert_eq!(second.heard(replica(1), &announcement), Ok(Some(found)));
@@ -466,25 +444,6 @@ mod tests {
         assert_eq!(shard(1, "0-9", true).heard(replica(2), &running).unwrap().unwrap().founding, founding);
     }
 
-    #[test]
-    fn shards_keep_their_encoding() {
-        let mut first = shard(1, "0-9", true).with(restored(9));
-        let second = shard(2, "0-9", true).with(restored(9)).announcement();
-        assert!(second.encode().starts_with(&[9]) && second.encode().ends_with(b"\0\0\x01\x030-9\x01"));
-        let founding = Some(first.heard(replica(2), &sent(&second)).unwrap().unwrap().founding);
-        let label = Label {
-            own: replica(1),
-            disk: 1,
-            incarnation: 1,
-            founding,
-            is_made: true,
-            joined: None,
-            log_file_len: None,
-        };
-        assert!(label.encode().starts_with(&[6]) && label.encode().ends_with(b"\0\x01\x030-9"));
-        assert_eq!(Label::decode(&label.encode()), Ok(label));
-    }
-
     fn formed(founding: &Founding, by: &Bootstrap) -> Announcement {
         Announcement { founding: Some(founding.clone()), ..by.announcement() }
     }
@@ -513,16 +472,15 @@ mod tests {
 
     #[test]
     fn cluster_is_founded_at_newest_version_that_all_members_support() {
-        for (version, format) in [(ClusterVersion::V7, 7), (ClusterVersion::V8, 8)] {
+        for version in [ClusterVersion::V9, ClusterVersion::Next] {
             let mut first = formation(1, 11, &[1, 2]);
             let mut second = formation(2, 22, &[1, 2]);
             first.limit_version(version);
-            first.limit_version(ClusterVersion::NEWEST);
+            first.limit_version(ClusterVersion::Next);
             let found = first.heard(replica(2), &second.announcement()).unwrap().unwrap();
             let bytes = formed(&found.founding, &first).encode();
-            assert_eq!(bytes[0], format);
             let learned = second.heard(replica(1), &Announcement::decode(&bytes).unwrap()).unwrap().unwrap();
-            assert_eq!(learned.founding.version, Some(version));
+            assert_eq!(learned.founding.version, version);
         }
     }
 
@@ -586,76 +544,42 @@ mod tests {
         for len in 0..bytes.len() {
             assert!(Announcement::decode(&bytes[..len]).is_err(), "cut to {len}");
         }
-        assert!(Label::decode(&[9]).unwrap_err().contains("version 9"));
-        assert_eq!(bytes, [6, 2, 1, 2, 11, 0, 0, 0, 0, 0, 0]);
-        assert!(Announcement::decode(&[3, 2, 1, 2, 11, 0, 0, 0]).unwrap_err().contains("version 3"));
-        let restored = Some(restored(300));
-        let announcement = Announcement { log_file_len: Some(9), incarnations: vec![(replica(2), 6)], ..announcement };
-        let bytes = [6, 2, 1, 2, 11, 0, 0, 1, 172, 2, 5, 7, 8, 4, 128, 8, 1, 9, 1, 2, 6, 0];
-        assert_eq!(Announcement { restored, ..announcement.clone() }.encode(), bytes);
-        assert_eq!(Announcement::decode(&bytes), Ok(Announcement { restored, ..announcement }));
+        let announcement = Announcement {
+            restored: Some(restored(300)),
+            log_file_len: Some(9),
+            incarnations: vec![(replica(2), 6)],
+            ..shard(1, "0-9", true).announcement()
+        };
+        let bytes =
+            b"\x02\x01\x02\x01\0\0\x01\xac\x02\x05\x09\x07\x08\x04\x80\x08\x01\x09\x01\x02\x06\0\x01\x030-9\x01";
+        assert_eq!(announcement.encode(), bytes);
+        assert_eq!(Announcement::decode(bytes), Ok(announcement));
     }
 
     #[test]
-    fn labels_round_trip_and_reject_older_versions() {
+    fn label_keeps_its_encoding() {
         let founding = Founding {
-            cluster: 7,
-            seed: 8,
-            segments: 4,
-            max_value_len: 300,
-            disks: vec![(replica(2), 300)],
-            version: None,
-            slots: None,
-        };
-        let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
-        let joined = joined.with_addresses(vec![(replica(3), "c:1".into())]).unwrap();
-        let label = |joined| Label {
-            own: replica(2),
-            disk: 9,
-            incarnation: 1,
-            founding: Some(founding.clone()),
-            is_made: true,
-            joined,
-            log_file_len: None,
-        };
-        let old = [1, 2, 9, 1, 1, 7, 8, 4, 172, 2, 1, 2, 172, 2, 1];
-        assert_eq!(Label::decode(&old).unwrap_err(), "a label has version 1, this program reads version 6");
-        let tail = [1, 2, 2, 2, 3, 5, 1, 3, 3, b'c', b':', b'1'];
-        let newest = Label { log_file_len: Some(9), ..label(Some(joined)) };
-        assert_eq!(newest.encode(), [&[3], &old[1..], &tail, &[1, 9]].concat());
-        assert_eq!(Label::decode(&newest.encode()), Ok(newest));
-    }
-
-    #[test]
-    fn labels_and_announcements_keep_their_encoding() {
-        check_encoding(ClusterVersion::V7, 4, 7);
-        check_encoding(ClusterVersion::V8, 5, 8);
-    }
-
-    fn check_encoding(version: ClusterVersion, label_format: u8, announcement_format: u8) {
-        let founding = Some(Founding {
             cluster: 6,
             seed: 8,
             segments: 4,
             max_value_len: 300,
             disks: vec![(replica(2), 9)],
-            version: Some(version),
-            slots: None,
-        });
-        let announcement = Announcement { founding: founding.clone(), ..formation(2, 9, &[1, 2]).announcement() };
-        let bytes = [announcement_format, 2, 1, 2, 9, 1, 6, 8, 4, 172, 2, 1, 2, 9, 0, 0, 0, 0, 0, version as u8];
-        assert_eq!(announcement.encode(), bytes);
-        assert_eq!(Announcement::decode(&bytes), Ok(announcement));
+            version: ClusterVersion::V9,
+            slots: "0-9".parse().ok(),
+        };
+        let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
         let label = Label {
             own: replica(2),
             disk: 9,
             incarnation: 1,
-            founding,
+            founding: Some(founding),
             is_made: true,
-            joined: None,
-            log_file_len: None,
+            joined: joined.with_addresses(vec![(replica(3), "c:1".into())]),
+            log_file_len: Some(9),
         };
-        let bytes = [label_format, 2, 9, 1, 1, 6, 8, 4, 172, 2, 1, 2, 9, 1, 0, 0, version as u8];
+        let founding = b"\x01\x06\x08\x04\xac\x02\x01\x02\x09\x09\x01\x030-9";
+        let joined = b"\x01\x02\x02\x02\x03\x05\x01\x03\x03c:1";
+        let bytes = [&[2, 9, 1][..], founding, &[1], joined, &[1, 9]].concat();
         assert_eq!(label.encode(), bytes);
         assert_eq!(Label::decode(&bytes), Ok(label));
     }

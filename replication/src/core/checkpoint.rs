@@ -362,7 +362,7 @@ impl Checkpoints {
     }
 
     fn may_cut_locally(&self, core: &Core) -> bool {
-        let is_here = core.execution.is_in_order() && core.executed() >= core.initial_instance();
+        let is_here = core.execution.is_in_order() && core.executed() >= core.configuration().start();
         is_here && !self.is_in_flight() && !core.ordering.has_unread_wal()
     }
 

@@ -15,7 +15,6 @@ use crate::types::header::BatchId;
 use bytes::Bytes;
 use output::{Channel, Output, PendingReply};
 use request_clock::RequestClock;
-use skink_engine::command::ClusterVersion;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;
@@ -157,16 +156,14 @@ impl Context {
     /// Answers a ping, and adds a reading of the clocks, whose age the peer can then bound by the round trip.
     pub(crate) fn answer_ping(&mut self, peer: ReplicaId, sent: Duration) {
         self.send(peer, PeerMessage::Pong(sent));
-        if self.peers.supports(peer, ClusterVersion::V8) {
-            let (system_ms, agreed_ms) = (self.clock().system_ms(), self.peers.clocks.agreed_ms(self.clock()));
-            self.send(peer, PeerMessage::Clock { system_ms, agreed_ms });
-        }
+        let (system_ms, agreed_ms) = (self.clock().system_ms(), self.peers.clocks.agreed_ms(self.clock()));
+        self.send(peer, PeerMessage::Clock { system_ms, agreed_ms });
     }
 
     /// Sends this replica's WAL latency to the peers that do not have it yet.
     pub(crate) fn report_wal_latency(&mut self, latency: Option<WalLatency>) {
         for peer in self.peers.connected().collect::<Vec<_>>() {
-            if self.peers.supports(peer, ClusterVersion::V8) && self.peers.wal_latencies.must_send(peer, &latency) {
+            if self.peers.wal_latencies.must_send(peer, &latency) {
                 self.send(peer, PeerMessage::WalLatency(latency));
             }
         }
@@ -192,8 +189,8 @@ impl Context {
 
     /// Sends this replica's disk space and memory to the peers that do not have them yet.
     pub(crate) fn report_resources(&mut self, resources: Resources) {
-        for (peer, session) in self.peers.sessions().collect::<Vec<_>>() {
-            if session.version.supports(ClusterVersion::V8) && self.peers.resources.must_send(peer, &resources) {
+        for peer in self.peers.connected().collect::<Vec<_>>() {
+            if self.peers.resources.must_send(peer, &resources) {
                 self.send(peer, PeerMessage::Resources(resources));
             }
         }

@@ -56,8 +56,6 @@ pub(crate) struct Totals {
 /// The state of execution.
 pub(crate) struct Execution {
     progress: Progress,
-    /// Whether the state is a placeholder that the log cannot be replayed on. A peer's state must replace it.
-    is_placeholder: bool,
     backlog: Backlog,
     /// The first batch of the backlog, if its execution has begun.
     current: Option<Current>,
@@ -94,7 +92,6 @@ impl Execution {
     pub(crate) fn new(progress: Progress, wal_end: Instance) -> Execution {
         Execution {
             progress,
-            is_placeholder: false,
             backlog: Backlog::default(),
             current: None,
             blocked_by: None,
@@ -127,15 +124,6 @@ impl Execution {
     }
 
     // ---- position ----
-
-    /// Executes nothing until a peer's state is [installed](Execution::install).
-    pub(crate) fn await_state(&mut self) {
-        self.is_placeholder = true;
-    }
-
-    pub(crate) fn awaits_state(&self) -> bool {
-        self.is_placeholder
-    }
 
     pub(crate) fn progress(&self) -> &Progress {
         &self.progress
@@ -175,7 +163,7 @@ impl Execution {
 
     /// Returns whether the next delivered entry directly follows the last executed one.
     pub(crate) fn has_next(&self) -> bool {
-        !self.is_placeholder && self.backlog.get(0).is_some_and(|next| next.instance == self.executed().next())
+        self.backlog.get(0).is_some_and(|next| next.instance == self.executed().next())
     }
 
     /// Returns the last instance up to which headers follow the executed prefix without a gap.
@@ -319,7 +307,6 @@ impl Execution {
     /// Replaces the execution progress with that of an installed checkpoint or a hand-off.
     pub(crate) fn install(&mut self, progress: Progress) {
         assert!(!self.is_within_a_batch(), "E3: state replaced in the middle of a batch");
-        self.is_placeholder = false;
         self.backlog.drop_up_to(progress.instance);
         self.skipped = self.skipped.max(progress.instance);
         // The new state lacks the effects of out-of-order execution beyond its own instance.

@@ -17,7 +17,6 @@ use clocks::Clocks;
 use link::Link;
 use message::WalLatency;
 use reports::Reports;
-use skink_engine::command::ClusterVersion;
 use statuses::PeerStatuses;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,11 +97,6 @@ impl Peers {
 
     pub(crate) fn session(&self, peer: ReplicaId) -> Option<&Session> {
         self.sessions.get(&peer)
-    }
-
-    /// Returns whether a peer is connected, and knows the messages of a version.
-    pub(crate) fn supports(&self, peer: ReplicaId, version: ClusterVersion) -> bool {
-        self.session(peer).is_some_and(|session| session.version.supports(version))
     }
 
     /// Returns the measurements of the session with a peer.

@@ -398,7 +398,7 @@ impl Members {
             return None;
         }
         let (at_least, candidates): (Instance, Vec<ReplicaId>) = if core.lacks_initial_state() {
-            (core.initial_instance().max(recovery.download.first_usable()), peers.connected().collect())
+            (core.configuration().start(), peers.connected().collect())
         } else if peers.is_any_ahead() {
             if self.progress.0 != core.executed() {
                 self.progress = (core.executed(), now);

@@ -6,14 +6,13 @@
 use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::Context;
 use crate::paxos::{Configuration, ReplicaId, SessionNumber};
-use skink_engine::command::ClusterVersion;
 
 /// Checks that every other member is in contact and supports the newest version. The refusal names those that fail.
 pub(super) fn check_members(cx: &Context, configuration: &Configuration) -> Result<(), Refusal> {
     let mut obstacles = Vec::new();
     for member in configuration.members().iter().filter(|member| **member != cx.id) {
         match cx.peers.session(*member) {
-            Some(session) if !session.version.supports(ClusterVersion::NEWEST) => {
+            Some(session) if !session.version.supports(cx.engine.supported_version()) => {
                 obstacles.push(format!("replica {member} runs an older release"));
             }
             // A session outlasts a silent peer by seconds, and a proposal that is stranded cannot be withdrawn.

@@ -65,8 +65,6 @@ pub(crate) struct Download {
     report: Option<(TransferReport, Duration)>,
     /// The instance and tick of the last offered checkpoint, if it did not fit on the disk.
     too_large: Option<(Instance, u64)>,
-    /// The instance after the newest checkpoint that was offered at cluster version 6.
-    first_usable: Instance,
 }
 
 /// Logs a received checkpoint that is invalid or does not fit; it will be requested again. Only I/O faults are fatal.
@@ -91,11 +89,6 @@ impl Download {
             }
             Stage::Idle | Stage::Discarding => None,
         }
-    }
-
-    /// Returns an instance below which no checkpoint is usable. Asking for it makes a peer take a newer one.
-    pub(crate) fn first_usable(&self) -> Instance {
-        self.first_usable
     }
 
     /// Returns whether a checkpoint is being received.
@@ -203,12 +196,6 @@ impl Download {
             }
         };
         let (instance, now) = (offer.manifest.instance, cx.now);
-        if offer.manifest.settings.is_none() {
-            tracing::info!(peer = %from, %instance, "declined a checkpoint at cluster version 6");
-            self.first_usable = self.first_usable.max(instance.next());
-            decline(cx, from, instance);
-            return Ok(());
-        }
         let is_newer = instance > executed && offer.metadata.configuration.id() >= configuration.id();
         if !has_asked || !is_newer || self.is_busy() || cx.needs_backup() {
             decline(cx, from, instance);

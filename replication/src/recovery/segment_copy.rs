@@ -17,7 +17,6 @@ use crate::core::context::Context;
 use crate::core::context::output::Output;
 use crate::core::peers::message::{PeerMessage, SegmentCopy, SegmentPart};
 use crate::paxos::ReplicaId;
-use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{CheckedIncoming, Incoming};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
@@ -130,7 +129,7 @@ impl SegmentCopier {
     }
 
     fn is_wanted(&mut self, cx: &Context, source: Source) -> bool {
-        cx.peers.supports(source.peer, ClusterVersion::V8)
+        cx.peers.session(source.peer).is_some()
             && !self.rejected.contains(&source)
             && self.damaged_at(source.instance).is_some_and(|damaged| damaged.contains(&source.segment))
     }

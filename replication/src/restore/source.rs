@@ -9,7 +9,6 @@
 use super::target::{Target, format_range};
 use crate::log_reader::accepted_log::{AcceptedEntry, AcceptedLog, Break, membership};
 use skink_engine::backup::archive::{self, Base, Extent, Span, Timeline};
-use skink_engine::command::{NEEDS_VERSION_6, RESTORE_ADVICE};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Format};
 use skink_engine::engine::RestoreSource;
@@ -40,8 +39,6 @@ pub struct History {
     pub(super) format: Option<Format>,
     bases: Vec<Base>,
     pieces: Vec<Piece>,
-    /// The spans that only another release can replay.
-    incompatible: Vec<Extent>,
     /// The highest instance that the source mentions, decided or not.
     pub(super) highest: Instance,
     /// Why some files were left out.
@@ -71,7 +68,7 @@ impl History {
             timeline.merge(archive);
             damage.extend(faults);
         }
-        let Timeline { bases, spans, incompatible } = timeline;
+        let Timeline { bases, spans } = timeline;
         let Some(newest) = bases.last() else {
             let none = || Fault::Refused(format!("{} holds no backup and no data directory", source.display()));
             return Err(damage.into_iter().next().unwrap_or_else(none));
@@ -85,12 +82,9 @@ impl History {
                 newest.folder.display()
             )));
         }
-        let highest =
-            spans.iter().chain(&incompatible).map(|span| span.extent.to.instance).fold(newest.mark.instance, Ord::max);
+        let highest = spans.iter().map(|span| span.extent.to.instance).fold(newest.mark.instance, Ord::max);
         let pieces = spans.into_iter().map(Piece::Span).collect();
-        let incompatible = incompatible.iter().map(|span| span.extent).collect();
-        let mut history =
-            History { source: source.to_path_buf(), format, bases, pieces, incompatible, highest, damage };
+        let mut history = History { source: source.to_path_buf(), format, bases, pieces, highest, damage };
         if let Some(format) = format {
             history.add_wal(environment, &directory, &format, &own)?;
         }
@@ -139,7 +133,7 @@ impl History {
 
     /// Returns the restorable ranges, oldest first.
     pub fn ranges(&self) -> Vec<Extent> {
-        archive::ranges(self.bases.iter().filter(|base| base.is_restorable), &self.pieces)
+        archive::ranges(&self.bases, &self.pieces)
     }
 
     /// Leaves out the bases and spans in which `damage` was found. Backups share files, so other copies of such a span
@@ -173,23 +167,6 @@ impl History {
     }
 
     fn unreachable(&self, target: Target, ranges: &[Extent]) -> Fault {
-        if self.incompatible.iter().any(|extent| target.is_in(extent)) {
-            return Fault::Incompatible(
-                "that point is among the commands of another release; restore it with the version of skink that wrote \
-                 them, and then upgrade the result"
-                    .into(),
-            );
-        }
-        let all = archive::ranges(&self.bases, &self.pieces);
-        if let Some(range) = all.iter().find(|range| target.is_in(range) || ranges.is_empty())
-            && let Some(base) = self.bases.iter().find(|base| base.mark == range.from)
-        {
-            // Release 0.4.0 cannot read a newer directory or backup, but it can read the archive inside.
-            let archive = base.folder.parent().filter(|folder| folder.ends_with("archive"));
-            let fallback = archive.map(|folder| format!(". If it refuses this source, name {}", folder.display()));
-            let fallback = fallback.unwrap_or_default();
-            return Fault::Incompatible(format!("that point {NEEDS_VERSION_6}; {RESTORE_ADVICE}{fallback}"));
-        }
         let passed = ranges.iter().filter(|range| target.includes_all(range.to)).count();
         let place = match passed {
             0 => "before the retained history",

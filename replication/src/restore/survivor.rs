@@ -26,7 +26,6 @@ use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{self, BodyReader, LogFiles};
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 
 /// Batches that are replayed between two rounds of compaction.
@@ -97,22 +96,6 @@ struct Batch {
     payload: LogPosition,
 }
 
-/// Refuses a replica whose newest checkpoint, in `folder`, is the placeholder that it wrote when it joined.
-fn refuse_placeholder(environment: &Environment, directory: &Directory, folder: &Path) -> Result<(), Fault> {
-    let manifest = Manifest::read(environment.disk.as_ref(), folder)?;
-    if manifest.settings.is_some() || manifest.instance != Instance::ZERO {
-        return Ok(());
-    }
-    let (_, is_newcomer) = membership(environment, directory, &manifest)?;
-    if is_newcomer {
-        return Err(Fault::Refused(format!(
-            "{} belongs to a replica that has not received its cluster's state yet: use another survivor, or a backup",
-            directory.root().display()
-        )));
-    }
-    Ok(())
-}
-
 /// The part of a survivor's log that can be replayed. Every payload in it has been read once, so data loss is known
 /// before anything is copied.
 pub(super) struct Survivor {
@@ -134,7 +117,6 @@ impl Survivor {
     ) -> Result<(RestoreSource, Survivor), Fault> {
         let format = directory.read_format(environment)?;
         let (folder, skipped) = newest_usable_checkpoint(environment, directory, &format)?;
-        refuse_placeholder(environment, directory, &folder)?;
         let source = RestoreSource::open_in(environment, directory, &folder)?;
         let survivor = Survivor::read_log(environment, (directory, &format), source.manifest(), skipped, interrupt)?;
         Ok((source, survivor))

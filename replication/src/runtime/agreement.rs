@@ -4,16 +4,13 @@ use crate::cluster::bootstrap::Founding;
 use crate::transport::Agreement;
 use skink_engine::key::HASH_VERSION;
 
-/// A constant of the fingerprint, which every release must share with the one before.
-const COMMANDS_VERSION: u16 = 6;
-
 /// Returns the fingerprint that both ends of a session must share. It covers everything that could make states diverge,
 /// and the WAL file length, because what one replica sends must fit in the other's WAL files. Wire versions are
 /// negotiated separately.
 pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
     // List the fields explicitly, so that adding one to `Founding` does not lock out older releases.
     let Founding { cluster, seed, segments, max_value_len, disks, version: _, slots } = founding;
-    let alike = (cluster, seed, segments, max_value_len, disks, HASH_VERSION, COMMANDS_VERSION, log_file_len);
+    let alike = (cluster, seed, segments, max_value_len, disks, HASH_VERSION, log_file_len);
     let mut bytes = match postcard::to_stdvec(&alike) {
         Ok(bytes) => bytes,
         Err(error) => unreachable!("plain data can be encoded: {error}"),
@@ -22,7 +19,7 @@ pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
     let founded = disks.iter().fold(0_u64, |sum, (_, disk)| sum.wrapping_add(*disk)) as u32;
     let mut description = format!(
         "cluster {cluster:016x} (founded as {founded:08x}), {segments} segments, values up to {max_value_len} \
-         bytes, key hash {HASH_VERSION}, commands {COMMANDS_VERSION}, --log-file-mb {}",
+         bytes, key hash {HASH_VERSION}, --log-file-mb {}",
         log_file_len >> 20
     );
     if let Some(slots) = slots {
@@ -34,11 +31,11 @@ pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
 
 #[cfg(test)]
 mod tests {
-    use super::{COMMANDS_VERSION, agreement};
+    use super::agreement;
     use crate::cluster::bootstrap::Founding;
     use crate::paxos::ReplicaId;
     use crate::transport::Agreement;
-    use skink_engine::command::ClusterVersion;
+    use skink_engine::version::ClusterVersion;
 
     #[test]
     fn fingerprint_covers_state_parameters_not_wire_versions() {
@@ -49,15 +46,13 @@ mod tests {
             segments: 300,
             max_value_len: 1 << 20,
             disks,
-            version: Some(ClusterVersion::NEWEST),
+            version: ClusterVersion::NEWEST,
             slots: None,
         };
-        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 6, 128, 128, 128, 1];
-        let text = format!(
-            "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, \
-             commands {COMMANDS_VERSION}, --log-file-mb 2"
-        );
+        let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 128, 128, 128, 1];
+        let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, \
+             --log-file-mb 2";
         // Older releases refuse a release that hashes anything else.
-        assert_eq!(agreement(&founding, 2 << 20), Agreement::new(&bytes, &text));
+        assert_eq!(agreement(&founding, 2 << 20), Agreement::new(&bytes, text));
     }
 }

@@ -32,7 +32,6 @@ use crate::transport::{Channel, TransportEvent};
 use crate::types::alarm::Alarm;
 use crate::types::wire::{WireVersion, WireVersions};
 use bytes::Bytes;
-use skink_engine::command::ClusterVersion;
 use skink_engine::error::Fault;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -314,9 +313,6 @@ impl Runner {
                 self.sessions.insert(peer, (session, version));
                 self.node.connected(peer, session, incarnation, version);
                 self.node.advertise_to(peer);
-                if !version.supports(ClusterVersion::V8) {
-                    self.shared.admission.on_report(peer, None);
-                }
             }
             TransportEvent::Disconnected { peer, session } => {
                 tracing::info!(%peer, "disconnected");
@@ -457,7 +453,7 @@ impl Runner {
                     }
                     reply(outcomes);
                 }
-                Output::Resources(peer, resources) => self.shared.admission.on_report(peer, Some(resources)),
+                Output::Resources(peer, resources) => self.shared.admission.on_report(peer, resources),
                 Output::RunRound(mut round) => {
                     round.set_admission(&self.shared.admission);
                     self.shared.script_threads.run(round);
@@ -493,7 +489,8 @@ impl Runner {
             }
         }
         let mut transport = self.transport.lock();
-        transport.set_versions(WireVersions::at(self.shared.engine.decided_version()));
+        let engine = &self.shared.engine;
+        transport.set_versions(WireVersions::between(engine.decided_version(), engine.supported_version()));
         transport.flush();
     }
 

@@ -6,21 +6,19 @@ use super::restored::restored_in;
 use super::{ClusterOptions, ReplicaOptions};
 use crate::cluster::bootstrap::{Announcement, Bootstrap, Found, Founding, Label, Restored, Wish};
 use crate::constants::sizes::MAX_CLUSTERED_VALUE_LEN;
-use crate::log_reader::accepted_log::newest_usable_checkpoint;
 use crate::node::Membership;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::recovery::rebuild::was_member;
 use crate::transport::{Transport, TransportError, TransportEvent, TransportOptions};
 use crate::types::wire::WireVersions;
-use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
-use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{Engine, EngineOptions, Identity, ShardEntry};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -46,28 +44,6 @@ pub(super) struct ClusterIdentity {
     /// The announcement sent to peers during discovery.
     pub(super) announcement: Announcement,
     pub(super) label: Label,
-}
-
-/// Refuses a directory that needs another release. It writes nothing, so that release can still open the directory.
-/// Any other problem is left for startup to report.
-///
-/// # Errors
-/// The directory is of a newer release, or its WAL must be replayed from a state at cluster version 6.
-pub(super) fn check_release(environment: &Environment, root: &Path) -> Result<(), Fault> {
-    let directory = Directory::at(root);
-    let format = match directory.read_format(environment) {
-        Err(fault @ Fault::Incompatible(_)) => return Err(fault),
-        Ok(format) if format.version == ClusterVersion::OLDEST && format.stage == Stage::Complete => format,
-        _ => return Ok(()),
-    };
-    let newest = newest_usable_checkpoint(environment, &directory, &format)
-        .and_then(|(folder, _)| Manifest::read(environment.disk.as_ref(), &folder));
-    match newest {
-        // A replica that has joined later, and has no state yet, receives one from its peers.
-        Ok(manifest) if manifest.instance == Instance::ZERO && has_joined_later(environment, root) => Ok(()),
-        Ok(Manifest { settings: None, .. }) => Err(directory.outdated()),
-        _ => Ok(()),
-    }
 }
 
 /// Sets up a standalone replica, with a transport that has no peers.
@@ -121,16 +97,6 @@ pub(super) fn join(
     // Lock the directory: the wait can take days, and the cluster must be founded on the contents read now.
     let _held = (!is_of_a_cluster(environment, root)).then(|| Directory::take(environment, root)).transpose()?;
     let (mut label, restored) = read_label(environment, root, cluster)?;
-    if is_unconfirmed_join(environment, root, &label) {
-        if label.is_founder() {
-            return Err(Fault::Refused(format!(
-                "{} was interrupted while it founded its cluster: remove the folder, which holds no data, and start \
-                 again",
-                root.display()
-            )));
-        }
-        label = Label { founding: None, incarnation: FOUNDERS_INCARNATION, joined: None, ..label };
-    }
     let max_value_len = restored.map_or(options.engine.max_value_len, |restored| restored.wish.max_value_len);
     if let Some(restored) = restored.filter(|restored| restored.wish.max_value_len > MAX_CLUSTERED_VALUE_LEN) {
         return Err(Fault::Refused(format!(
@@ -150,15 +116,14 @@ pub(super) fn join(
     let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;
     if label.founding.is_none() {
         let wish = restored.map_or_else(|| wish(environment, options), |restored| restored.wish);
-        let mut formation = Bootstrap::new(cluster.own, label.disk, members(cluster), wish);
+        let mut formation =
+            Bootstrap::new(cluster.own, label.disk, members(cluster), wish, environment.supported_version);
         if let Some(restored) = restored {
             formation = formation.with(restored);
         }
         if let Some(slots) = options.engine.slots {
             let entry = options.shard.as_ref().and_then(|shard| shard.entry);
             formation = formation.for_shard(entry.unwrap_or(ShardEntry { slots, is_from_split: false }));
-            // A peer of an older release must not lower the version that a shard is founded at.
-            transport.set_versions(WireVersions::at(ClusterVersion::V8));
         }
         let found = form(root, cluster, formation, &mut transport)?;
         let incarnation = found.next_incarnation(environment.clock.now_ms(), (environment.random)() as u32);
@@ -205,9 +170,8 @@ pub(super) fn join(
         shard: None,
     };
     transport.set_discovery(announcement.encode());
-    let oldest_version = if founding.slots.is_some() { ClusterVersion::V8 } else { ClusterVersion::OLDEST };
-    let first_version = founding.version.unwrap_or(oldest_version);
-    transport.set_versions(WireVersions::at(made.map_or(first_version, |format| format.version)));
+    let version = made.map_or(founding.version, |format| format.version);
+    transport.set_versions(WireVersions::between(version, environment.supported_version));
     let membership =
         Membership { own: label.own, incarnation: label.incarnation, is_founder: label.is_founder(), configuration };
     let identity = Identity { cluster: founding.cluster, seed: founding.seed };
@@ -215,8 +179,7 @@ pub(super) fn join(
         segments: founding.segments,
         max_value_len: founding.max_value_len,
         identity: Some(identity),
-        // A founder never waits for a state: its peers may have none either.
-        version: if label.is_founder() { Some(first_version) } else { founding.version },
+        version: founding.version,
         log_file_len,
         slots: founding.slots,
     };
@@ -245,20 +208,7 @@ fn members(cluster: &ClusterOptions) -> Vec<ReplicaId> {
 
 /// Returns whether a data directory already belongs to a cluster. If not, startup waits for the peers.
 pub(super) fn is_of_a_cluster(environment: &Environment, root: &Path) -> bool {
-    intact_label(environment, root)
-        .is_some_and(|label| label.founding.is_some() && !is_unconfirmed_join(environment, root, &label))
-}
-
-/// Returns whether a replica stopped before it created its files, in a cluster that may still be at version 6. Release
-/// 0.4.0 writes such a label without proof that the cluster is finalized, so the peers must be asked again.
-fn is_unconfirmed_join(environment: &Environment, root: &Path, label: &Label) -> bool {
-    label.founding.as_ref().is_some_and(|founding| founding.version.is_none())
-        && matches!(Directory::at(root).has_format(environment), Ok(false))
-}
-
-/// Returns whether a data directory belongs to a cluster that was founded without it.
-fn has_joined_later(environment: &Environment, root: &Path) -> bool {
-    intact_label(environment, root).is_some_and(|label| label.founding.is_some() && !label.is_founder())
+    intact_label(environment, root).is_some_and(|label| label.founding.is_some())
 }
 
 pub(super) fn intact_label(environment: &Environment, root: &Path) -> Option<Label> {
@@ -324,20 +274,13 @@ fn read_label(
             "{shown}/FORMAT is missing: the data directory was partly deleted; {REBUILD_BY_HAND}"
         )));
     }
-    check_catalog(environment, root, &label)?;
+    if label.is_made {
+        // Without its catalog, a member could reuse batch ids (O3) or forget that it has diverged.
+        Catalog::check_exists(environment, &Directory::at(root).catalog())?;
+    }
     let is_restored = label.founding.is_none() && is_made;
     let restored = is_restored.then(|| restored_in(environment, root)).transpose()?;
     Ok((label, restored))
-}
-
-/// Checks that a member has not lost its catalog, without which it could reuse batch ids (O3) or forget that it has
-/// diverged.
-fn check_catalog(environment: &Environment, root: &Path, label: &Label) -> Result<(), Fault> {
-    let directory = Directory::at(root);
-    let exists = |path: &Path| environment.disk.metadata(path).is_ok();
-    // Release 0.4.0, which keeps no watermark, writes a newcomer's catalog only once it has joined.
-    let may_be_joining = !label.is_founder() && exists(&directory.catalog()) && !exists(&directory.watermark());
-    if label.is_made && !may_be_joining { Catalog::check_exists(environment, &directory.catalog()) } else { Ok(()) }
 }
 
 /// Returns the options for the peer transport.
@@ -345,6 +288,7 @@ pub(super) fn transport_options(environment: &Environment, cluster: &ClusterOpti
     TransportOptions {
         peers: cluster.peers.clone(),
         tls: cluster.tls.clone(),
+        versions: WireVersions::between(ClusterVersion::OLDEST, environment.supported_version),
         ..TransportOptions::new(cluster.own, cluster.listen, Arc::clone(&environment.random))
     }
 }
@@ -388,7 +332,7 @@ fn form(
         transport.poll(ASK_STEP, &mut events).map_err(transport_fault)?;
         for event in events.drain(..) {
             match event {
-                TransportEvent::Discovered { peer, blob, is_outgoing, version, offered, .. } => {
+                TransportEvent::Discovered { peer, blob, is_outgoing, version, .. } => {
                     if cluster.peers.contains_key(&peer)
                         && let Ok(supported) = ClusterVersion::try_from(u16::from(version.get()))
                     {
@@ -403,10 +347,7 @@ fn form(
                         true => Err(format!("replica {peer} is damaged, and waits to rebuild itself: see its log")),
                         false => Announcement::decode(&blob),
                     };
-                    let heard = theirs.and_then(|theirs| {
-                        check_finalized(peer, &theirs, offered)?;
-                        formation.heard(peer, &theirs)
-                    });
+                    let heard = theirs.and_then(|theirs| formation.heard(peer, &theirs));
                     match heard {
                         Ok(None) => drop(warnings.remove(&peer)),
                         Ok(Some(found)) => return Ok(found),
@@ -422,14 +363,6 @@ fn form(
             }
         }
     }
-}
-
-/// Refuses to join through a peer whose cluster may still be at version 6.
-fn check_finalized(peer: ReplicaId, announcement: &Announcement, offered: WireVersions) -> Result<(), String> {
-    if announcement.founding.as_ref().is_some_and(|founding| founding.version.is_none()) && offered.has_older() {
-        return Err(format!("replica {peer} {NEEDS_VERSION_6}; {FINALIZE_ADVICE}"));
-    }
-    Ok(())
 }
 
 /// Explains why bootstrap is still waiting, given the peers that answered since the last report and the problems with

@@ -37,7 +37,7 @@ impl Probe {
         let options = TransportOptions {
             listen: None,
             peers: [(newcomer, address.to_owned())].into(),
-            versions: WireVersions::at(engine.decided_version()),
+            versions: WireVersions::between(engine.decided_version(), engine.supported_version()),
             ..transport_options(engine.environment(), cluster)
         };
         let run = move || {

@@ -50,7 +50,7 @@ fn wait_and_replace(environment: &Environment, cluster: &ClusterOptions, mut reb
     tracing::error!(fault, "this replica may have lost votes, and will rebuild itself from its peers");
     // It announces nothing: a peer with an empty directory must neither join through it nor found a cluster with it.
     let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;
-    transport.set_versions(WireVersions::at(rebuild.format().version));
+    transport.set_versions(WireVersions::between(rebuild.format().version, environment.supported_version));
     // For each peer, the time of the first question since its last answer.
     let mut asked: BTreeMap<ReplicaId, Duration> = BTreeMap::new();
     let (mut ask_due, mut log_due, mut events) = (Duration::ZERO, clock.elapsed() + FIRST_LOG_DELAY, Vec::new());

@@ -44,15 +44,11 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     let shape = manifest.shape;
     // The ordered time, the deduplication window and the settings decide what later commands do, so replicas
     // must start with the same ones.
-    let settings = manifest.settings.ok_or_else(|| directory.outdated())?;
-    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies));
-    let state = match settings.has_seen_split() {
-        true => extend(state, &settings),
-        false => extend(state, &(settings.version, settings.notifications)),
-    };
+    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies, manifest.settings));
     Ok(Restored {
         instance: manifest.instance,
         digest: KeyHash::of(Key::new(Space::DEFAULT, &state), shape.seed).get(),
+        version: manifest.settings.version,
         wish: Wish {
             cluster: shape.cluster,
             seed: shape.seed,

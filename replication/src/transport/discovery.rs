@@ -1,7 +1,7 @@
 //! Discovery: two replicas exchange announcements, before or alongside their session.
 //!
 //! The connection is authenticated like any other. Each end then sends one frame with its announcement, and the
-//! connection closes. From wire version 8, one more byte in that frame says whether the sender is reliable.
+//! connection closes. One more byte in that frame says whether the sender is reliable.
 
 use super::dial::{Dial, DialError};
 use super::event::TransportEvent;
@@ -11,8 +11,7 @@ use super::negotiation::Welcome;
 use super::resolve::RoundRobin;
 use super::stream::Stream;
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::types::wire::{WireVersion, WireVersions};
-use skink_engine::command::ClusterVersion;
+use crate::types::wire::WireVersion;
 use std::time::Instant;
 
 /// Maximum length of an announcement, in bytes.
@@ -23,7 +22,6 @@ pub const MAX_BLOB_LEN: usize = 64 << 10;
 pub(super) struct Exchange {
     peer: ReplicaId,
     version: WireVersion,
-    offered: WireVersions,
     stream: Stream,
     deadline: Instant,
     is_told: bool,
@@ -34,16 +32,14 @@ impl Exchange {
     pub(super) fn new(
         peer: ReplicaId,
         version: WireVersion,
-        offered: WireVersions,
         mut stream: Stream,
         host: &Host,
         now: Instant,
     ) -> Exchange {
-        let suffix: &[u8] = if version.supports(ClusterVersion::V8) { &[host.is_reliable.into()] } else { &[] };
-        stream.set_max_body_len(MAX_BLOB_LEN + suffix.len());
-        stream.push(&[&host.blob, suffix]);
+        stream.set_max_body_len(MAX_BLOB_LEN + 1);
+        stream.push(&[&host.blob, &[host.is_reliable.into()]]);
         let deadline = now + host.options.handshake_deadline;
-        Exchange { peer, version, offered, stream, deadline, is_told: false, is_outgoing: false }
+        Exchange { peer, version, stream, deadline, is_told: false, is_outgoing: false }
     }
 
     pub(super) fn peer(&self) -> ReplicaId {
@@ -65,10 +61,9 @@ impl Exchange {
             && let Some(mut blob) = self.stream.receive_one(&mut host.scratch)?
         {
             self.is_told = true;
-            let Exchange { peer, is_outgoing, version, offered, .. } = *self;
-            let is_reliable =
-                version.supports(ClusterVersion::V8).then(|| blob.split_off(blob.len().saturating_sub(1)) == [1][..]);
-            host.events.push(TransportEvent::Discovered { peer, blob, is_reliable, is_outgoing, version, offered });
+            let Exchange { peer, is_outgoing, version, .. } = *self;
+            let is_reliable = blob.split_off(blob.len().saturating_sub(1)) == [1][..];
+            host.events.push(TransportEvent::Discovered { peer, blob, is_reliable, is_outgoing, version });
         }
         let is_over = self.is_told && self.stream.backlog() == 0;
         if !is_over && now >= self.deadline { Err(DialError::Late) } else { Ok(is_over) }
@@ -102,14 +97,13 @@ impl Discovery {
             *self = Discovery::Dialing(dial.map_err(|error| error.to_string())?);
         }
         if let Discovery::Dialing(dial) = self {
-            let Some(Welcome { version, offered, .. }) = dial.progress(host, now).map_err(|error| error.to_string())?
-            else {
+            let Some(Welcome { version, .. }) = dial.progress(host, now).map_err(|error| error.to_string())? else {
                 return Ok(false);
             };
             let Discovery::Dialing(dial) = std::mem::replace(self, Discovery::Wanted) else { return Ok(true) };
             *self = Discovery::Telling(Exchange {
                 is_outgoing: true,
-                ..Exchange::new(peer, version, offered, dial.into_stream(), host, now)
+                ..Exchange::new(peer, version, dial.into_stream(), host, now)
             });
         }
         match self {

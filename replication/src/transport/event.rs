@@ -1,7 +1,7 @@
 //! Transport events, channels and send results.
 
 use crate::paxos::{ReplicaId, SessionNumber};
-use crate::types::wire::{WireVersion, WireVersions};
+use crate::types::wire::WireVersion;
 use bytes::Bytes;
 
 /// One of a session's connections. Messages on a channel arrive in order.
@@ -58,14 +58,12 @@ pub enum TransportEvent {
         peer: ReplicaId,
         /// The encoded announcement.
         blob: Bytes,
-        /// What the peer has passed to [`set_reliable`](super::Transport::set_reliable); `None` before wire version 8.
-        is_reliable: Option<bool>,
+        /// What the peer has passed to [`set_reliable`](super::Transport::set_reliable).
+        is_reliable: bool,
         /// Whether this replica dialed the peer, which shows that its address for that peer is right.
         is_outgoing: bool,
         /// The newest wire version that both ends support.
         version: WireVersion,
-        /// The wire versions that the peer has offered.
-        offered: WireVersions,
     },
     /// A warning for the operator. Each peer and text is reported once, until a session has been stable or ten minutes
     /// have passed.

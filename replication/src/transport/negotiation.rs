@@ -56,8 +56,6 @@ pub(super) struct Applicant {
     pub(super) hello: Hello,
     /// The negotiated version.
     pub(super) version: WireVersion,
-    /// The versions that it has offered.
-    pub(super) offered: WireVersions,
 }
 
 /// A replica that has admitted this one.
@@ -66,8 +64,6 @@ pub(super) struct Welcome {
     pub(super) terms: Terms,
     /// The negotiated version.
     pub(super) version: WireVersion,
-    /// The versions that it has offered.
-    pub(super) offered: WireVersions,
 }
 
 /// Returns the newest version that both ends support.
@@ -79,14 +75,14 @@ fn agree(own: WireVersions, other: WireVersions) -> Result<WireVersion, Failure>
 pub(super) fn read_hello(message: &[u8], own: WireVersions) -> Result<Applicant, Failure> {
     let (versions, hello) = Hello::decode(message).ok_or(Failure::Garbage)?;
     let version = agree(own, versions)?;
-    Ok(Applicant { hello: hello.ok_or(Failure::Garbage)?, version, offered: versions })
+    Ok(Applicant { hello: hello.ok_or(Failure::Garbage)?, version })
 }
 
 /// Handles the acceptor's message at a dialer that supports the versions `own`.
 pub(super) fn read_answer(message: &[u8], own: WireVersions) -> Result<Welcome, Failure> {
     match Answer::decode(message).ok_or(Failure::Garbage)? {
         Answer::Refusal(text) => Err(Failure::Refused(text)),
-        Answer::Welcome(offered, terms) => Ok(Welcome { terms, version: agree(own, offered)?, offered }),
+        Answer::Welcome(offered, terms) => Ok(Welcome { terms, version: agree(own, offered)? }),
     }
 }
 
@@ -102,7 +98,7 @@ pub(super) mod tests {
         let [from, to] = [from, to].map(|number| ReplicaId::new(number).unwrap());
         let session = SessionNumber::new(70);
         let hello = Hello { purpose: Purpose::Control, from, to, incarnation: 9, session, agreement };
-        Applicant { hello, version: WireVersion::NEWEST, offered: WireVersions::OWN }
+        Applicant { hello, version: WireVersion::NEWEST }
     }
 
     fn hello(versions: WireVersions) -> Vec<u8> {
@@ -141,18 +137,18 @@ pub(super) mod tests {
 
     #[test]
     fn refusals_and_version_mismatches_are_reported() {
-        let (own, other) = (WireVersions::new(3, 3), WireVersions::new(8, 9));
+        let (own, other) = (WireVersions::new(9, 9), WireVersions::new(11, 12));
         assert_eq!(read_answer(&Answer::Refusal("no".into()).encode(), own), Err(Failure::Refused("no".into())));
         assert_eq!(read_answer(&welcome(other), own), Err(Failure::Versions { own, other }));
         let failure = read_hello(&hello(other), own).unwrap_err();
-        let text = "the peer supports versions 8 to 9 of the replication protocol, and this replica version 3: \
-                    upgrade the older one to a release that supports version 8; an upgrade cannot skip a release, \
+        let text = "the peer supports versions 11 to 12 of the replication protocol, and this replica version 9: \
+                    upgrade the older one to a release that supports version 11; an upgrade cannot skip a release, \
                     and each must be finalized before the next";
         assert_eq!(failure.to_string(), text);
         let Some(Answer::Refusal(text)) = failure.refusal(ReplicaId::FIRST) else { panic!("expected a refusal") };
-        let told = "replica 1 supports version 3 of the replication protocol, and the dialing replica versions 8 to \
-                    9: upgrade the older one to a release that supports version 8; an upgrade cannot skip a release, \
-                    and each must be finalized before the next";
+        let told = "replica 1 supports version 9 of the replication protocol, and the dialing replica versions 11 \
+                    to 12: upgrade the older one to a release that supports version 11; an upgrade cannot skip a \
+                    release, and each must be finalized before the next";
         assert_eq!(text, told);
         assert_eq!(Failure::Garbage.refusal(ReplicaId::FIRST), None, "a non-replica gets no refusal");
     }

@@ -121,7 +121,7 @@ impl Transport {
                 if self.exchanges.len() >= MAX_EXCHANGES {
                     self.exchanges.remove(0);
                 }
-                self.exchanges.push(Exchange::new(from, applicant.version, applicant.offered, stream, &self.host, now));
+                self.exchanges.push(Exchange::new(from, applicant.version, stream, &self.host, now));
             }
             (Ok(()), Some(peer)) => peer.accept(stream, &applicant, &mut self.host, now),
             (Ok(()), None) => {}

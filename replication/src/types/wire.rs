@@ -4,7 +4,7 @@
 //! everything that it carries. Wire versions have the numbers of cluster versions, so a session's version also tells
 //! which cluster version the peer supports.
 
-use skink_engine::command::ClusterVersion;
+use skink_engine::version::{ClusterVersion, UnsupportedVersion};
 use std::fmt;
 
 /// A wire version that both ends of a session support.
@@ -12,10 +12,15 @@ use std::fmt;
 pub struct WireVersion(u8);
 
 impl WireVersion {
-    /// The newest supported version.
-    pub const NEWEST: WireVersion = WireVersion(ClusterVersion::NEWEST as u8);
+    /// The newest version of this release.
+    pub const NEWEST: WireVersion = WireVersion::of(ClusterVersion::NEWEST);
     /// The oldest supported version.
-    pub const OLDEST: WireVersion = WireVersion(ClusterVersion::OLDEST as u8);
+    pub const OLDEST: WireVersion = WireVersion::of(ClusterVersion::OLDEST);
+
+    /// Returns the wire version of the release that introduced a cluster version.
+    pub const fn of(version: ClusterVersion) -> WireVersion {
+        WireVersion(version as u8)
+    }
 
     /// Creates an arbitrary version, for tests. Versions above the newest are encoded like the newest.
     #[cfg(any(test, feature = "testing"))]
@@ -48,13 +53,13 @@ pub struct WireVersions {
 }
 
 impl WireVersions {
-    /// The versions that this build supports.
-    pub const OWN: WireVersions =
-        WireVersions { oldest: WireVersion::OLDEST.0 as u16, newest: WireVersion::NEWEST.0 as u16 };
+    /// The versions of this release.
+    pub const OWN: WireVersions = WireVersions::between(ClusterVersion::OLDEST, ClusterVersion::NEWEST);
 
-    /// Returns the versions to offer at a cluster version. They exclude the releases that lack it.
-    pub(crate) fn at(version: ClusterVersion) -> WireVersions {
-        WireVersions { oldest: version.into(), ..WireVersions::OWN }
+    /// Returns the versions that a replica offers: from its cluster's version, which excludes the releases that lack
+    /// it, to the newest one that it supports.
+    pub const fn between(current: ClusterVersion, supported: ClusterVersion) -> WireVersions {
+        WireVersions { oldest: current as u16, newest: supported as u16 }
     }
 
     /// Creates an arbitrary range, for tests.
@@ -70,14 +75,12 @@ impl WireVersions {
         u8::try_from(newest).ok().filter(|_| is_spoken).map(WireVersion)
     }
 
-    /// Returns whether the range reaches below this release's. A replica offers that until it has seen its cluster
-    /// finalized.
-    pub(crate) fn has_older(self) -> bool {
-        self.oldest < WireVersions::OWN.oldest
-    }
-
     /// Returns advice for the operator when the two ranges do not overlap.
     pub(crate) fn advice(self, other: WireVersions) -> String {
+        if other.newest < ClusterVersion::OLDEST.into() {
+            let release = UnsupportedVersion::Older;
+            return format!("{release} cannot be in a cluster with this release; {}", release.advice());
+        }
         format!(
             "upgrade the older one to a release that supports version {}; an upgrade cannot skip a release, and each \
              must be finalized before the next",
@@ -121,7 +124,6 @@ mod tests {
         assert_eq!(common((1, 300), (1, 2)), Some(2), "a far future release");
         assert_eq!(common((2, 1), (1, 2)), None, "an empty range");
         assert_eq!(common((300, 300), (300, 300)), None, "does not fit the version byte");
-        assert_eq!(WireVersions::OWN.common(WireVersions::OWN), Some(WireVersion::NEWEST));
     }
 
     #[test]
@@ -130,6 +132,13 @@ mod tests {
         assert_eq!(versions.to_string(), "versions 3 to 700");
         assert_eq!(WireVersions::new(4, 4).to_string(), "version 4");
         assert_eq!(WireVersions::decode(versions.encode()), versions);
-        assert!(versions.advice(WireVersions::new(1, 2)).contains("supports version 3;"));
+    }
+
+    #[test]
+    fn advice_depends_on_whether_a_rolling_upgrade_is_possible() {
+        let own = WireVersions::new(11, 12);
+        assert!(own.advice(WireVersions::new(9, 10)).contains("supports version 11;"));
+        let advice = own.advice(WireVersions::new(7, 8));
+        assert!(advice.contains("skink 0.5.0 or older") && advice.contains("skink export"), "{advice}");
     }
 }

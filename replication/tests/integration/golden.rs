@@ -1,7 +1,7 @@
 //! Checks the encodings of payloads and of the replica handshake, byte for byte.
 //!
-//! After a deliberate change, `SKINK_REGENERATE_GOLDEN=1 cargo test --workspace --test integration written` regenerates
-//! the fixtures. Compressed data is only checked for decoding, because another zstd version may compress differently.
+//! After a deliberate change, `just golden` regenerates the fixtures. Compressed data is only checked for decoding,
+//! because another zstd version may compress differently.
 
 use bytes::Bytes;
 use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};

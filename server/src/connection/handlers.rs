@@ -103,7 +103,7 @@ impl Connection {
 
     /// Starts a blocking command outside a transaction.
     pub(super) fn block(&mut self, command: Command, sources: Sources) {
-        if let Err(error) = command.check_keys(|| self.context.server.replica.engine().decided_version()) {
+        if let Err(error) = command.check_keys() {
             return self.pipeline.error(format_args!("ERR {error}"));
         }
         if !self.charge(Blocking::estimate_bytes(&command)) {

@@ -1,6 +1,5 @@
 //! Decides from a replica's view of the cluster which replica to name as the master, and which to list beside it.
 
-use skink_engine::command::ClusterVersion;
 use skink_replication::cluster::status::{ClusterStatus, Condition, ReplicaStatus, Role};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
@@ -12,7 +11,6 @@ pub(crate) struct Topology {
     status: ClusterStatus,
     /// The replica's thread has hung for longer than clients should wait.
     is_hung: bool,
-    version: ClusterVersion,
 }
 
 impl Topology {
@@ -28,7 +26,7 @@ impl Topology {
                 it.condition = Condition::DiskFull;
             }
         }
-        Topology { status, is_hung: replica.keeps_clients_waiting().is_some(), version: replica.engine().version() }
+        Topology { status, is_hung: replica.keeps_clients_waiting().is_some() }
     }
 
     /// Returns the client address of the replica to name as the master, or `None` without a quorum.
@@ -54,10 +52,9 @@ impl Topology {
 
     /// Returns the client addresses of the other replicas that serve reads, if there is a master.
     ///
-    /// Clients check that these report the role of a replica. That takes a Sentinel port, and no member may still run
-    /// a release that always reports `master`.
+    /// Clients check that these report the role of a replica. That takes a Sentinel port.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = &Endpoint> {
-        let master = self.master().filter(|_| self.version >= ClusterVersion::V8);
+        let master = self.master();
         let serving = self.members().filter(|it| matches!(it.condition, Condition::Serving | Condition::CatchingUp));
         let addresses = serving.filter_map(|it| self.status.addresses.get(&it.replica));
         let addresses = addresses.filter(|it| it.sentinel.is_some()).map(|it| &it.client);
@@ -202,7 +199,7 @@ fn is_reachable(replica: &ReplicaStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterStatus, ClusterVersion, Condition, Endpoint, ReplicaId, ReplicaStatus, Role, Topology};
+    use super::{ClusterStatus, Condition, Endpoint, ReplicaId, ReplicaStatus, Role, Topology};
     use skink_engine::position::Instance;
     use skink_replication::types::address::Advertised;
 
@@ -236,7 +233,7 @@ mod tests {
             peer_overdue: Vec::new(),
             addresses: ids.into_iter().map(|id| (id, advertised(id.get().into()))).collect(),
         };
-        Topology { status, is_hung: false, version: ClusterVersion::V8 }
+        Topology { status, is_hung: false }
     }
 
     #[test]
@@ -267,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_that_serve_are_replicas_from_version_8() {
+    fn followers_that_serve_are_replicas() {
         use Condition::{CatchingUp, DiskFull, NoMajority, Serving, Stopped, Unreachable};
         // The leader and the conditions; then the replicas, and the master that replica 1 follows.
         let cases = [
@@ -281,7 +278,6 @@ mod tests {
         for (leader, conditions, expected) in cases {
             assert_eq!(view(topology(leader, conditions)), expected, "leader {leader}, {conditions:?}");
         }
-        assert_eq!(view(Topology { version: ClusterVersion::V7, ..topology(2, [Serving; 3]) }), (vec![], None));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use crate::statement::show::{Installation, to_fields};
 use bytes::Bytes;
-use skink_engine::command::{Access, ClusterVersion, Command, Footprint, Pattern};
+use skink_engine::command::{Access, Command, Footprint, Pattern};
 use skink_engine::engine::Store;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Space;
@@ -94,7 +94,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("redis_version", REDIS_VERSION.to_string()),
                 ("skink_version", SKINK_VERSION.to_string()),
                 ("cluster_version", engine.decided_version().to_string()),
-                ("max_cluster_version", ClusterVersion::NEWEST.to_string()),
+                ("max_cluster_version", engine.supported_version().to_string()),
                 ("redis_mode", server.mode().to_string()),
                 ("os", process::operating_system()),
                 ("multiplexing_api", "epoll".to_string()),

@@ -10,7 +10,6 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
-use skink_engine::command::ClusterVersion;
 use skink_engine::key::Space;
 use skink_replication::cluster::status::{Condition, Role};
 use skink_replication::repair_log::RepairKind;
@@ -171,7 +170,7 @@ fn cluster(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let version = server.replica.engine().decided_version();
     page.gauge("skink_cluster_version", "The cluster version.", u32::from(u16::from(version)))?;
     let help = "1 while this replica supports a higher cluster version than the cluster has.";
-    page.gauge("skink_upgrade_pending", help, u32::from(version < ClusterVersion::NEWEST))?;
+    page.gauge("skink_upgrade_pending", help, u32::from(!server.replica.engine().is_finalized()))?;
     let own = status.own();
     let is_up_to_date = own.is_some_and(|own| own.condition == Condition::Serving);
     page.gauge("skink_up_to_date", "1 while this replica is caught up.", u32::from(is_up_to_date))?;

@@ -98,11 +98,9 @@ pub(crate) struct Answer {
     pub(crate) denial: Option<Denial>,
     /// The most destructive flush and its revision, for the history.
     pub(crate) flush: Option<(Command, Revision)>,
-    /// For how many microseconds the call has run. This follows the other fields as a varint.
-    #[serde(skip)]
+    /// For how many microseconds the call has run.
     pub(crate) run_us: Option<u64>,
-    /// The first command of a script that a shard would refuse. If there is one, it follows `run_us`.
-    #[serde(skip)]
+    /// The first command of a script that a shard would refuse.
     pub(crate) tolerated: Option<(Violation, String)>,
 }
 
@@ -127,18 +125,12 @@ pub(crate) fn compress_reply(reply: Bytes) -> io::Result<Bytes> {
 
 impl Answer {
     pub(crate) fn encode(&self) -> Bytes {
-        match (self.run_us, &self.tolerated) {
-            (Some(run_us), Some(tolerated)) => encode(&(self, run_us, tolerated)),
-            (Some(run_us), None) => encode(&(self, run_us)),
-            (None, _) => encode(self),
-        }
+        encode(self)
     }
 
     /// Decodes an answer, whose reply shares `bytes`.
     pub(crate) fn decode(bytes: &Bytes) -> postcard::Result<Answer> {
-        let (answer, rest) = share(bytes, || postcard::take_from_bytes(bytes))?;
-        let Ok((run_us, rest)) = postcard::take_from_bytes(rest) else { return Ok(answer) };
-        Ok(Answer { run_us: Some(run_us), tolerated: postcard::from_bytes(rest).ok(), ..answer })
+        share(bytes, || postcard::from_bytes(bytes))
     }
 
     /// Returns the reply to send to the client.
@@ -157,7 +149,7 @@ mod tests {
     #[test]
     fn answer_keeps_its_encoding() {
         let answer = Answer { reply: ":1".into(), run_us: Some(300), ..Answer::default() };
-        let bytes = &b"\x02:1\0\0\0\xac\x02"[..];
+        let bytes = &b"\x02:1\0\0\0\x01\xac\x02\0"[..];
         assert_eq!(answer.encode(), bytes);
         assert_eq!(Answer::decode(&bytes.into()).unwrap().run_us, Some(300));
     }

@@ -3,7 +3,8 @@
 use super::shards::ShardName;
 use super::{Client, Reply};
 use crate::terminal::sanitize::sanitize;
-use skink_engine::command::{ClusterVersion, ShardState};
+use skink_engine::command::ShardState;
+use skink_engine::version::ClusterVersion;
 
 /// A server's reply to `INFO`.
 pub struct Info(String);
@@ -42,7 +43,7 @@ impl Info {
 
     /// Returns whether the server or this program supports a higher cluster version than the cluster has.
     pub fn is_upgrade_pending(&self) -> bool {
-        self.cluster_version() < self.max_cluster_version().max(ClusterVersion::NEWEST.into())
+        self.cluster_version() < self.max_cluster_version().max(ClusterVersion::supported().into())
     }
 
     /// Returns the server's shard, if it belongs to one.

@@ -4,7 +4,7 @@ use crate::client::info::Info;
 use crate::client::{AccessError, Client, ClientError, Connector, ErrorCode, Reply, Timeouts, without_code};
 use crate::config::cli::UpgradeArguments;
 use crate::terminal::report;
-use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, NEEDS_VERSION_6};
+use skink_engine::version::{ClusterVersion, UnsupportedVersion};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use thiserror::Error;
@@ -70,7 +70,8 @@ fn ask(client: &mut Client) -> Result<Info, UpgradeError> {
         return Err(UpgradeError::Refused(format!("{address} is not a Skink server")));
     }
     if info.cluster_version() < ClusterVersion::OLDEST.into() {
-        return Err(UpgradeError::Refused(format!("{address} {NEEDS_VERSION_6}; {FINALIZE_ADVICE}")));
+        let release = UnsupportedVersion::Older;
+        return Err(UpgradeError::Refused(format!("{address} runs {release}; {}", release.advice())));
     }
     Ok(info)
 }
@@ -80,7 +81,7 @@ fn find_upgraded_server(connector: &Connector, mut client: Client) -> Result<Cli
     let mut outdated = BTreeSet::new();
     for _ in connector.servers() {
         let info = ask(&mut client)?;
-        if info.max_cluster_version() >= ClusterVersion::NEWEST.into() {
+        if info.max_cluster_version() >= ClusterVersion::supported().into() {
             return Ok(client);
         }
         outdated.insert(format!("replica {} runs an older release", info.field("replica_id").unwrap_or_default()));

@@ -1,6 +1,7 @@
 //! Fuzz target for messages between authenticated peers and for the consensus layer's on-disk formats.
 
 use bytes::Bytes;
+use skink_engine::version::ClusterVersion;
 use skink_replication::cluster::bootstrap::{Announcement, Label};
 use skink_replication::node::OrderingMetadata;
 use skink_replication::node::message::PeerMessage;
@@ -8,12 +9,12 @@ use skink_replication::paxos::{Heartbeat, OrderingFrame};
 use skink_replication::types::wire::WireVersion;
 
 /// Higher than the version of any format, so that new versions are covered automatically.
-const LAST_VERSION: u8 = 9;
+const LAST_VERSION: u8 = 12;
 
 /// Decodes the input as every format and version. Anything that decodes must survive a round trip.
 pub fn ordering(data: &[u8]) {
     let of_version = |version: u8| [&[version], data].concat();
-    for version in (WireVersion::OLDEST.get()..=WireVersion::NEWEST.get()).map(WireVersion::new) {
+    for version in [WireVersion::NEWEST, WireVersion::of(ClusterVersion::Next)] {
         if let Ok(message) = PeerMessage::decode(&of_version(version.get()).into(), version) {
             let (head, body) = message.encode(version);
             assert_eq!(PeerMessage::decode(&Bytes::from([&head[..], &body].concat()), version), Ok(message));
@@ -42,8 +43,7 @@ pub fn ordering(data: &[u8]) {
 /// Returns seeds for [`ordering`]: the golden examples of each format, without the version byte.
 pub fn seeds() -> Vec<Vec<u8>> {
     let golden = [
-        include_str!("../../../replication/tests/golden/peer-messages-7.txt"),
-        include_str!("../../../replication/tests/golden/peer-messages-8.txt"),
+        include_str!("../../../replication/tests/golden/peer-messages.txt"),
         include_str!("../../../replication/tests/golden/ordering-frames-3.txt"),
     ];
     let lines = golden.iter().flat_map(|text| text.lines());

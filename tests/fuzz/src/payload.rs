@@ -1,8 +1,9 @@
 //! Fuzz target for batch payloads, which replicas receive from their peers.
 
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
+use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
 use skink_engine::key::KeyHash;
+use skink_engine::version::ClusterVersion;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 
 fn encode(commands: &[Command]) -> Bytes {
@@ -38,13 +39,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
         .to_vec(),
         encode(&vec![put; 200]).to_vec(),
     ];
-    seeds.extend(include_str!("../../../engine/tests/golden/commands/7.txt").lines().map(golden_payload));
+    seeds.extend(include_str!("../../../engine/tests/golden/commands.txt").lines().map(golden_payload));
     seeds
 }
 
 /// Returns the payload of one golden command. Each word of `line` starts with a byte in hexadecimal.
 fn golden_payload(line: &str) -> Vec<u8> {
-    let (tag, count) = (2 * ClusterVersion::V7 as u8, 1);
+    let (tag, count) = (2 * ClusterVersion::OLDEST as u8, 1);
     let mut payload = vec![tag, count];
     payload.extend(line.split(' ').filter_map(|word| u8::from_str_radix(word.get(..2)?, 16).ok()));
     assert!(decode(&Bytes::copy_from_slice(&payload)).is_ok(), "a golden command must decode: {line}");

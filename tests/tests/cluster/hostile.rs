@@ -2,7 +2,8 @@
 
 use crate::SMALL;
 use crate::load::Load;
-use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
+use skink_tests::checksum::crc32;
+use skink_tests::cluster::{Addresses, PATIENCE, REPLICAS, wait_until};
 use skink_tests::{Cluster, Server, Watchdog, seed};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -91,6 +92,25 @@ fn garbage_on_peer_port_is_harmless() {
         );
     }
     cluster.finish();
+}
+
+#[test]
+fn peer_of_0_5_0_is_refused() {
+    let _watchdog = Watchdog::minutes(5, "peer_of_0_5_0_is_refused");
+    let cluster = Cluster::start(SMALL);
+    // Wire versions 7 to 8, the newest first. Replica 2 asks replica 1 for a discovery exchange.
+    let hello = [b"SKINKREP".as_slice(), &[8, 0, 7, 0], &[3, 2, 1, 1, 0, 0]].concat();
+    let len = (hello.len() as u32).to_le_bytes();
+    let crc = crc32(&[&len[..], &hello].concat()).to_le_bytes();
+    let mut stream = TcpStream::connect(cluster.addresses().peer(1)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(&[&len[..], &crc, &hello].concat()).unwrap();
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).unwrap();
+    // After the frame's header, a refusal starts with 0 and a welcome with 1.
+    assert_eq!(answer.get(8), Some(&0), "{}", answer.escape_ascii());
+    let log = || cluster.server(1).log();
+    wait_until("the peer's release to be logged", || log().contains("skink 0.5.0 or older"), log);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::disks::{fill, wait_until_back};
 use crate::load::Load;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::server::run;
-use skink_tests::{Cluster, Release, Server, Watchdog, seed, wal};
+use skink_tests::{Cluster, Server, Watchdog, seed, wal};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -160,33 +160,5 @@ fn killed_rebuild_continues_and_its_old_copy_can_be_restored() {
     cluster.restart(1);
     wait_until_rebuilt(&cluster, 1, 1);
     assert_value(cluster.server(1), "precious");
-    cluster.finish();
-}
-
-#[test]
-#[ignore = "slow, and builds the previous release"]
-fn rebuild_waits_for_upgraded_peers_and_allows_going_back() {
-    let _watchdog = crate::upgrade::watchdog("rebuild_waits_for_upgraded_peers_and_allows_going_back");
-    let mut cluster = Cluster::start_releases([Release::Previous; 3], &[SMALL, &["--recovery-rate-mb", "8"]].concat());
-    let switch = |cluster: &mut Cluster, replica: usize, release: Release| {
-        cluster.kill9(replica);
-        cluster.server_mut(replica).set_release(release);
-        cluster.restart(replica);
-    };
-    switch(&mut cluster, 2, Release::Current);
-    lose_wal(&mut cluster);
-    cluster.server_mut(1).set_release(Release::Current);
-    cluster.server_mut(1).restart_without_waiting();
-    wait_for_log(&cluster, 1, "replica 3 runs release 0.4.0", 1);
-    cluster.kill9(1);
-    switch(&mut cluster, 3, Release::Current);
-    kill_at(&mut cluster, 1, "log");
-    cluster.server_mut(1).set_release(Release::Previous);
-    cluster.restart(1);
-    wait_until_back(&cluster, 1);
-    assert_value(cluster.server(1), "precious");
-    assert!(cluster.server(1).data().join(OLD_COPY).exists());
-    switch(&mut cluster, 1, Release::Current);
-    wait_until_rebuilt(&cluster, 1, 1);
     cluster.finish();
 }

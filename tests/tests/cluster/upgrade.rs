@@ -1,43 +1,64 @@
-//! The rolling upgrade from 0.4.0, which has cluster version 7: the way there, the way back, and finalization.
+//! The rolling upgrade to the next release, which only test builds have: the way there, the way back, and finalization.
 
-mod directories;
 mod mixed;
-mod queues;
 mod standalone;
-mod version_6;
 
+use skink_engine::version::{ClusterVersion, NEXT_VERSION_KEY_PREFIX};
 use skink_tests::cluster::{REPLICAS, wait_until};
-use skink_tests::server::{Ended, run, run_release};
+use skink_tests::collections::execute;
+use skink_tests::server::{Ended, run_release};
 use skink_tests::{Cluster, Release, Server, Watchdog};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Builds the previous release, and then arms a watchdog.
-pub fn watchdog(test: &'static str) -> Watchdog {
-    Release::Previous.binary();
+/// The cluster versions before and after finalization.
+const OLD: u64 = ClusterVersion::NEWEST as u64;
+const NEW: u64 = ClusterVersion::Next as u64;
+
+/// Builds both releases, and then arms a watchdog.
+fn watchdog(test: &'static str) -> Watchdog {
+    Release::Current.binary();
+    Release::Next.binary();
     Watchdog::minutes(10, test)
 }
 
 fn try_finalize(server: &Server) -> Ended {
-    run(["upgrade", "--finalize", "--connect", server.address()])
+    run_release(Release::Next, ["upgrade", "--finalize", "--connect", server.address()])
 }
 
 fn finalize(server: &Server) {
     // A member that has stalled for half a second counts as unreachable.
     let is_finalized = || {
         let Ended { code, text } = try_finalize(server);
-        assert!(text.contains(if code == Some(0) { "cluster version 8" } else { "is unreachable" }), "{text}");
+        assert!(text.contains(if code == Some(0) { "the upgrade is finalized" } else { "is unreachable" }), "{text}");
         code == Some(0)
     };
     wait_until("finalization", is_finalized, || try_finalize(server).text);
-    assert_eq!(version(server), 8);
+    assert_eq!(version(server), NEW);
 }
 
-/// Returns the cluster version of a server of this release, once it has executed all that was acknowledged.
+/// Returns the cluster version of a server, once it has executed all that was acknowledged.
 fn version(server: &Server) -> u64 {
     assert!(server.wire().insist_on("DBSIZE").starts_with(':'));
     server.info("cluster_version")
+}
+
+/// Checks that a server of the next release executes the new command exactly if the cluster is at the new version.
+fn assert_new_command_at(server: &Server, expected_version: u64) {
+    assert_eq!(version(server), expected_version);
+    let mut wire = server.wire();
+    let reply = wire.insist_on(&format!("APPEND {NEXT_VERSION_KEY_PREFIX}key value"));
+    let refusal = format!("-ERR this command needs cluster version {NEW}, and the cluster is at version {OLD};");
+    assert!(reply.starts_with(if expected_version == NEW { ":" } else { &refusal }), "{reply}");
+    let exists = wire.insist_on(&format!("EXISTS {NEXT_VERSION_KEY_PREFIX}key"));
+    assert!(exists.starts_with(if expected_version == NEW { ":1" } else { ":0" }), "{exists}");
+}
+
+/// Creates a long string and appends to it. The old version splits it into chunks and the new one does not, so the
+/// digests of the replicas differ if one of them follows its release instead of the cluster version.
+fn append_to_long_string(server: &Server, key: &str) {
+    execute(server, [format!("SET {key} {}", "x".repeat(20_000)), format!("APPEND {key} more")]);
 }
 
 /// Waits until every replica sees all others connected and up to date.
@@ -103,13 +124,14 @@ fn restart_as(server: &mut Server, release: Release) {
     server.restart();
 }
 
-/// Checks that the previous release refuses a stopped server's directory without changing it, and restarts the server.
+/// Checks that the current release refuses a stopped server's directory without changing it, and restarts the server
+/// with the next release.
 fn assert_no_way_back(server: &mut Server) {
     let before = files(server.data());
-    server.set_release(Release::Previous);
+    server.set_release(Release::Current);
     let refusal = server.try_restart().unwrap_err();
     assert!(refusal.status.code() == Some(2) && refusal.text.contains("newer version of skink"), "{refusal:?}");
     assert!(files(server.data()) == before);
-    restart_as(server, Release::Current);
-    assert_eq!(version(server), 8);
+    restart_as(server, Release::Next);
+    assert_eq!(version(server), NEW);
 }

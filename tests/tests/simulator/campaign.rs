@@ -6,7 +6,7 @@ use crate::computing_commands::Kinds;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::Plan;
 use crate::rebuilds::Rebuilds;
-use crate::upgrade::Finalization;
+use crate::upgrade::Milestones;
 use crate::world::World;
 use skink_replication::node::Node;
 use skink_replication::paxos::Rules;
@@ -52,7 +52,7 @@ pub struct Done {
     pub refused_while_retired: u64,
     pub trees: Trees,
     pub jobs: Jobs,
-    pub finalization: Finalization,
+    pub upgrade: Milestones,
     pub recoveries: Recoveries,
     pub rebuilds: Rebuilds,
     /// The kinds of commands that were executed as a write or as part of one.
@@ -126,7 +126,7 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             refused_while_retired: world.checkers.retirement.refused,
             trees,
             jobs: jobs::check(&world)?,
-            finalization: world.finalization,
+            upgrade: world.upgrade.seen,
             instances: world.last().get(),
             batches: world.reference.batches_executed() as u64,
             operations: world.clients.answered,

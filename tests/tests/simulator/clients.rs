@@ -123,6 +123,7 @@ impl World {
         }
         let operation = self.clients.next_operation();
         let choose = match (self.plan.overwrites, self.plan.flushes) {
+            _ if self.plan.upgrades && self.has_faults && operation % 64 == 7 => crate::upgrade::new_command,
             _ if self.plan.collections && self.random.workload.percent(75) => crate::collections::request,
             (true, _) => mostly_overwriting,
             (_, true) => with_flushes,
@@ -240,6 +241,7 @@ impl World {
         if batch.life != self.machines[at].life {
             return Ok(());
         }
+        self.upgrade.note_outcome(&batch.commands, &outcome);
         let operations = batch.operations.clone();
         batch.fate = match &outcome {
             Ok(_) => Fate::Answered,

@@ -10,8 +10,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use skink_engine::command::family::keyspace::ExpiryRule;
 use skink_engine::command::family::stream::{GroupOperation, StreamOperation};
 use skink_engine::command::{
-    Action, ClusterVersion, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand,
-    Transaction,
+    Action, Command, Expiry, Footprint, KeyspaceCommand, Put, PutMode, StreamCommand, StringCommand, Transaction,
 };
 use skink_engine::key::{KeyBuf, ValueType};
 use skink_engine::testing::model::Model;
@@ -43,7 +42,7 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
         let command = family.new_tree(&mut runner).unwrap().current();
         // Keep commands on all keys rare, because nothing can overtake them during a recovery.
         if command.footprint(&mut |_, _| ()) == Footprint::Keys || random.percent(2) {
-            let command = as_waiting_poll(random, known, command);
+            let command = as_waiting_poll(random, command);
             break on_key(random, known, command);
         }
     };
@@ -79,11 +78,9 @@ fn shows_idle_times(command: &Command) -> bool {
 }
 
 /// Sometimes replaces a consumer's read by the write that a server sends while that read waits.
-fn as_waiting_poll(random: &mut Random, known: &Model, command: Command) -> Command {
+fn as_waiting_poll(random: &mut Random, command: Command) -> Command {
     match command.action {
-        Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. })
-            if known.settings().version >= ClusterVersion::V8 && random.percent(20) =>
-        {
+        Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) if random.percent(20) => {
             let (group, consumer) = (reader.group, reader.consumer);
             Command::new(command.database, StreamCommand::SeeConsumer { keys, group, consumer })
         }

@@ -95,6 +95,7 @@ pub fn plan(seed: u64, members: usize) -> Plan {
         scripts: true,
         queues: false,
         retires: false,
+        upgrades: false,
         retention: None,
         has_lasting_faults: true,
         ..Plan::of_seed(seed, Rules::default(), None)

@@ -16,6 +16,7 @@ use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use skink_engine::wal::{self, FrameKind, LogScan};
 use skink_replication::node::{FastForward, Membership, Node, OrderingMetadata};
 use skink_replication::parallelizer::driver::OnEngine;
@@ -54,6 +55,8 @@ pub struct Machine {
     pub write_delay: u64,
     /// The machine's own random number state, which keeps runs deterministic however often it restarts.
     random: Arc<AtomicU64>,
+    /// The installed release, as the newest cluster version that it supports. It changes only between processes.
+    pub release: ClusterVersion,
     pub process: Option<Process>,
     /// Incremented on every process start and end. Events scheduled for an earlier value are dropped.
     pub life: u64,
@@ -97,6 +100,7 @@ impl Machine {
             clock,
             write_delay: 0,
             random: Arc::new(AtomicU64::new(seed << 8)),
+            release: ClusterVersion::NEWEST,
             process: None,
             life: 0,
             incarnation: 1,
@@ -125,7 +129,12 @@ impl Machine {
             _ => Arc::new(self.disk.clone()),
         };
         let random = move || random.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(31);
-        Environment { disk, clock: Arc::new(self.clock.clone()), random: Arc::new(random) }
+        Environment {
+            disk,
+            clock: Arc::new(self.clock.clone()),
+            random: Arc::new(random),
+            supported_version: self.release,
+        }
     }
 
     pub fn membership(&self, plan: &Plan) -> Membership {

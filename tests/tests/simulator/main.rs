@@ -59,11 +59,11 @@ use campaign::{Done, Recoveries, number, one_run};
 use injected_bugs::InjectedBug;
 use plan::{FIRST_STORM, Plan};
 use random::{Random, RandomStreams};
-use skink_engine::command::ClusterVersion;
 use skink_replication::paxos::{Rule, Rules};
 use skink_replication::recovery::RecoveryMode;
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
+use upgrade::Milestone;
 use world::World;
 
 /// Number of consecutive seeds that the full run uses.
@@ -116,19 +116,18 @@ fn point_in_time_restores_equal_the_model() {
 }
 
 #[test]
-#[ignore = "slow: searches for seeds in which finalization meets a hand-off"]
-fn upgrades_are_finalized_during_and_before_handoffs() {
+#[ignore = "slow: searches for seeds with each event of an upgrade"]
+fn upgrades_reach_every_milestone() {
     let plans = (1..=MAX_SEEDS).map(|seed| Plan::of_seed(seed, Rules::default(), None));
-    let mut plans =
-        plans.filter(|plan| plan.version < ClusterVersion::NEWEST && plan.recovery(0) == RecoveryMode::Handoff);
-    let mut seen = upgrade::Finalization::default();
+    let mut plans = plans.filter(|plan| plan.upgrades && plan.members > 1 && plan.recovery(0) == RecoveryMode::Handoff);
+    let mut missing = Milestone::ALL.to_vec();
     let is_covered = plans.any(|plan| {
-        let finalization = run_or_panic(plan.seed, Rules::default(), None).finalization;
-        seen.during_handoff |= finalization.during_handoff;
-        seen.by_handoff |= finalization.by_handoff;
-        seen.during_handoff && seen.by_handoff
+        let seen = run_or_panic(plan.seed, Rules::default(), None).upgrade;
+        missing.retain(|milestone| !seen.contains(*milestone));
+        println!("seed {}: missing {missing:?}", plan.seed);
+        missing.is_empty()
     });
-    assert!(is_covered, "{seen:?}");
+    assert!(is_covered, "{missing:?}");
 }
 
 #[test]
@@ -224,8 +223,8 @@ fn computing_commands_occur_under_every_recovery_mode() {
 #[ignore = "slow: takes several seconds"]
 fn chunked_strings_occur_with_handoffs() {
     let plans = (1..=MAX_SEEDS).map(|seed| Plan::of_seed(seed, Rules::default(), None));
-    // Only runs with collections count their trees.
-    let plans = plans.filter(|it| it.collections && it.version == ClusterVersion::NEWEST);
+    // Only runs with collections count their trees, and the next version creates no chunks.
+    let plans = plans.filter(|it| it.collections && !it.upgrades);
     let is_covered = plans.filter(|it| it.members > 1 && it.recovery(0) == RecoveryMode::Handoff).any(|plan| {
         let done = run_or_panic(plan.seed, Rules::default(), None);
         done.trees.chunked_writes > 0 && done.recoveries.handoffs > 0
@@ -268,10 +267,10 @@ fn jobs_return_after_an_upgrade_under_every_recovery_mode() {
             .filter(|plan| plan.queues && plan.members == 3)
             .filter(|plan| (0..plan.members).all(|at| plan.recovery(at) == mode));
         let is_covered = plans.any(|plan| {
-            let plan = Plan { version: ClusterVersion::OLDEST, ..plan };
-            let jobs = campaign::run_plan(plan).unwrap_or_else(|what| panic!("{what}\n{plan:?}")).jobs;
+            let plan = Plan { upgrades: true, ..plan };
+            let Done { jobs, upgrade, .. } = campaign::run_plan(plan).unwrap_or_else(|what| panic!("{what}\n{plan:?}"));
             println!("{mode:?}, seed {}: {jobs:?}", plan.seed);
-            jobs.returned > 0
+            jobs.returned > 0 && upgrade.contains(Milestone::Finalized)
         });
         assert!(is_covered, "{mode:?}");
     }
@@ -305,7 +304,7 @@ fn large_calls_and_keyspace_notifications_occur_under_every_recovery_mode() {
 fn no_job_returns_without_faults() {
     for members in [1, 3, 5] {
         let usual = Plan::of_seed(1, Rules::default(), None);
-        let plan = Plan { members, clients: 0, queues: true, version: ClusterVersion::NEWEST, ..usual };
+        let plan = Plan { members, clients: 0, queues: true, upgrades: false, ..usual };
         let mut world = World::new(plan);
         world.has_faults = false;
         world.run_for(plan.faulty_ms + 1500).unwrap();

@@ -1,9 +1,9 @@
 //! The parameters of a run, all derived from its seed, its enabled rules and its injected bug.
 
 use crate::injected_bugs::InjectedBug;
-use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{EngineOptions, Identity};
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use skink_replication::node::{HandoffOptions, NodeOptions};
 use skink_replication::parallelizer::Kind;
 use skink_replication::paxos::{self, Configuration, Gate, ReplicaId, Rule, Rules, Ticks};
@@ -18,6 +18,9 @@ pub const TICK: u64 = 10 * MS;
 pub const MAX_VALUE_LEN: u32 = 32 << 10;
 /// Maximum file length on a simulated disk, in bytes.
 pub const MAX_FILE_LEN: usize = 4 << 20;
+
+/// The cluster version at the start of every run.
+pub const FIRST_VERSION: ClusterVersion = ClusterVersion::NEWEST;
 
 /// Seeds from here on are storms: two in three change membership five times as often as usual, and the third has the
 /// highest fault rate.
@@ -67,8 +70,8 @@ pub struct Plan {
     pub retires: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
-    /// The cluster version at the start. Unless it is the newest, the operator tries to finalize the upgrade.
-    pub version: ClusterVersion,
+    /// Whether the operator upgrades the machines to the next release, and tries to finalize that.
+    pub upgrades: bool,
     pub gate: Gate,
     pub rules: Rules,
     pub bug: Option<InjectedBug>,
@@ -130,10 +133,7 @@ impl Plan {
             retires: seed > crate::MAX_SEEDS && seed % 37 % 4 == 2 && is_usual
                 || bug == Some(InjectedBug::ReadsIgnoreRetirement),
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
-            version: match seed % 7 {
-                0..3 if is_usual => ClusterVersion::V7,
-                _ => ClusterVersion::NEWEST,
-            },
+            upgrades: seed % 7 < 3 && is_usual,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             bug,
@@ -166,7 +166,7 @@ impl Plan {
             log_file_len: 256 << 10,
             max_value_len: MAX_VALUE_LEN,
             identity: Some(Identity { cluster: 1, seed: self.seed }),
-            version: Some(self.version),
+            version: FIRST_VERSION,
             slots: None,
         }
     }

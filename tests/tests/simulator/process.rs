@@ -13,6 +13,7 @@ use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::{Node, ReadBatch};
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
 use skink_replication::runtime::CheckpointReply;
+use skink_replication::types::wire::WireVersion;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ pub enum Input {
         peer: ReplicaId,
         session: SessionNumber,
         incarnation: u64,
+        version: WireVersion,
     },
     Disconnected {
         peer: ReplicaId,
@@ -40,6 +42,7 @@ pub enum Input {
     Heartbeat {
         peer: ReplicaId,
         bytes: Bytes,
+        version: WireVersion,
     },
     CheckpointDone(Option<CheckpointInfo>),
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),

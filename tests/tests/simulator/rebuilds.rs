@@ -8,6 +8,7 @@ use crate::machine::{Machine, root};
 use crate::plan::{MAX_VALUE_LEN, MS, Plan, replica};
 use crate::world::{Next, World};
 use skink_engine::directory::{Directory, label};
+use skink_engine::engine::EngineOptions;
 use skink_engine::env::sim::Faults;
 use skink_engine::env::{BLOCK, Disk, Open};
 use skink_engine::error::Fault;
@@ -57,7 +58,7 @@ impl Rebuilds {
 
 fn founding(plan: &Plan) -> Founding {
     let disks = (0..plan.members).map(|at| (replica(at), FOUNDERS_DISK)).collect();
-    let (segments, version) = (plan.engine_options().segments, Some(plan.version));
+    let EngineOptions { segments, version, .. } = plan.engine_options();
     Founding { cluster: 1, seed: plan.seed, segments, max_value_len: MAX_VALUE_LEN, disks, version, slots: None }
 }
 
@@ -240,7 +241,7 @@ impl World {
                 reached: Vec::new(),
                 shard: None,
             };
-            let (is_reliable, asked) = (Some(process.node.is_reliable()), environment.clock.elapsed());
+            let (is_reliable, asked) = (process.node.is_reliable(), environment.clock.elapsed());
             rebuild.heard(replica(peer.index), Report { announcement, is_reliable, asked });
         }
         rebuild.attempt()

@@ -7,14 +7,15 @@ use crate::checkers::messages;
 use crate::checkers::o3::Once;
 use crate::checkers::scripts::{Observation, TAG};
 use crate::disk_log::Slot;
-use crate::plan::{MAX_VALUE_LEN, Plan};
+use crate::plan::{FIRST_VERSION, MAX_VALUE_LEN, Plan};
 use bytes::Bytes;
-use skink_engine::command::{self, Access, Action, ClusterVersion, Command, Footprint, Reply};
+use skink_engine::command::{self, Access, Action, Command, Footprint, Reply};
 use skink_engine::command::{Apply, Context, Effect, Message, Settings, Transaction};
 use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::{self, Model};
 use skink_engine::testing::state::{MapState, Record, Records};
+use skink_engine::version::ClusterVersion;
 use skink_replication::batch::{self, LocalCommand};
 use skink_replication::paxos::{Barrier, Configuration, Entry, ReplicaId};
 use skink_replication::types::header::Content;
@@ -96,14 +97,14 @@ pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
 }
 
 impl Reference {
-    /// Creates an empty log with the initial configuration and cluster version of a plan.
+    /// Creates an empty log with the initial configuration of a plan.
     pub fn new(plan: &Plan) -> Reference {
         Reference {
             chosen: Vec::new(),
             configurations: vec![plan.configuration()],
-            settings: vec![(Instance::ZERO, Settings::at(plan.version))],
-            model: Model::at(plan.version),
-            mirror: plan.notifications.then(|| MapState::at(plan.version)),
+            settings: vec![(Instance::ZERO, Settings::at(FIRST_VERSION))],
+            model: Model::at(FIRST_VERSION),
+            mirror: plan.notifications.then(|| MapState::at(FIRST_VERSION)),
             time_ms: 0,
             once: Once::default(),
             digests: Vec::new(),

@@ -3,7 +3,7 @@
 use crate::plan::MS;
 use crate::process::Input;
 use crate::world::{Next, World};
-use skink_engine::command::{ClusterVersion, ShardChange, ShardState, SplitId, SplitStep};
+use skink_engine::command::{ShardChange, ShardState, SplitId, SplitStep};
 
 /// How often the operator looks at the cluster, and repeats a step that has not happened.
 const INTERVAL: u64 = 10 * MS;
@@ -30,12 +30,9 @@ impl World {
             // A proposal may be stranded at a former leader.
             Event::Retire(split) if !self.has_faults => (0, Event::Cancel(split)),
             Event::Retire(split) => {
-                if settings.version >= ClusterVersion::V8 {
-                    self.propose_step(SplitStep::Retire, split);
-                }
+                self.propose_step(SplitStep::Retire, split);
                 (INTERVAL, event)
             }
-            Event::Cancel(_) if settings.version < ClusterVersion::V8 => return,
             Event::Cancel(split) if settings.ended_splits.last() != Some(split) => {
                 self.checkers.retirement.end();
                 self.propose_step(SplitStep::Cancel, split);

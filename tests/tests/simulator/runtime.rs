@@ -15,12 +15,12 @@ use bytes::Bytes;
 use skink_engine::command::Action;
 use skink_engine::engine::CheckpointInfo;
 use skink_engine::error::Fault;
+use skink_engine::version::ClusterVersion;
 use skink_replication::batch::WriteError;
 use skink_replication::batch::round::Owner;
 use skink_replication::node::{Channel as NodeChannel, Output, Step};
 use skink_replication::paxos::{Leadership, MembershipChange, Rules};
 use skink_replication::types::alarm::Alarm;
-use skink_replication::types::wire::WireVersion;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -35,6 +35,7 @@ impl World {
         if self.machines[at].process.is_some() || self.machines[at].seat.is_none() {
             return Ok(());
         }
+        self.choose_release(at)?;
         self.before_start(at);
         match self.machines[at].start(&self.plan) {
             Ok(()) => {}
@@ -142,6 +143,7 @@ impl World {
     }
 
     fn gather(&mut self, at: usize) -> Result<(), Fault> {
+        let outdated = self.outdated_replicas();
         let Machine { process: Some(process), configuration: known, .. } = &mut self.machines[at] else {
             return Ok(());
         };
@@ -152,12 +154,12 @@ impl World {
         for input in inputs {
             let node = &mut process.node;
             match input {
-                Input::Connected { peer, session, incarnation } => {
-                    node.connected(peer, session, incarnation, WireVersion::NEWEST);
+                Input::Connected { peer, session, incarnation, version } => {
+                    node.connected(peer, session, incarnation, version);
                 }
                 Input::Disconnected { peer, session } => node.disconnected(peer, session),
                 Input::Received { peer, session, bytes } => node.received(peer, session, &bytes)?,
-                Input::Heartbeat { peer, bytes } => node.heartbeat_received(peer, &bytes, WireVersion::NEWEST),
+                Input::Heartbeat { peer, bytes, version } => node.heartbeat_received(peer, &bytes, version),
                 Input::CheckpointDone(info) => {
                     process.wants_space = false;
                     node.checkpoint_done(info.as_ref());
@@ -166,7 +168,13 @@ impl World {
                 Input::Calls(calls, reply) => node.submit_calls(Owner::default(), calls, None, reply),
                 Input::CloseCalls => node.close_calls(),
                 Input::Barrier(reads) => node.when_current(reads),
-                Input::Finalize => node.finalize_upgrade(Box::new(drop)),
+                Input::Finalize => {
+                    let must_refuse = process.engine.decided_version() < ClusterVersion::Next
+                        && outdated.iter().any(|replica| node.configuration().has_member(*replica));
+                    let teller = self.teller.clone();
+                    let tell = move |outcome| drop(teller.send(Told::Finalization { must_refuse, outcome }));
+                    node.finalize_upgrade(Box::new(tell));
+                }
                 Input::SetNotifications(flags) => {
                     node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
                 }
@@ -260,7 +268,7 @@ impl World {
             Output::Heartbeat { peer, heartbeat } => {
                 let session = self.machines[at].process.as_ref().and_then(|it| it.sessions.get(&peer).copied());
                 if let Some(session) = session {
-                    let bytes = heartbeat.encode(WireVersion::NEWEST).into();
+                    let bytes = heartbeat.encode(self.wire_version(at, index(peer))).into();
                     self.send(at, peer, session, Channel::Heartbeat, bytes);
                 }
             }
@@ -336,6 +344,7 @@ impl World {
             Told::Calls { client, outcomes } => self.calls_told(client, &outcomes),
             Told::Reads { question, passes, result } => self.reads_told(question, passes, result),
             Told::Removed(whose) => self.removal_told(whose),
+            Told::Finalization { must_refuse, outcome } => self.finalization_told(must_refuse, &outcome),
         }
     }
 }

@@ -8,13 +8,27 @@ use crate::process::Input;
 use crate::world::{Next, World};
 use bytes::Bytes;
 use skink_replication::paxos::{ReplicaId, SessionNumber};
+use skink_replication::types::wire::WireVersion;
 
 /// A session times out after this long without traffic.
 const SILENCE: u64 = 400 * MS;
 
 impl World {
+    /// Returns the version of a session between the current processes of two machines.
+    pub fn wire_version(&self, a: usize, b: usize) -> WireVersion {
+        WireVersion::of(self.machines[a].release.min(self.machines[b].release))
+    }
+
+    /// Returns whether each machine's release supports the cluster version that the other has recorded.
+    fn have_common_version(&self, a: usize, b: usize) -> bool {
+        [(a, b), (b, a)].into_iter().all(|(one, other)| {
+            let process = self.machines[one].process.as_ref();
+            process.is_some_and(|it| it.engine.decided_version() <= self.machines[other].release)
+        })
+    }
+
     pub fn connect(&mut self, a: usize, b: usize) {
-        if !self.know_each_other(a, b) || self.network.session(a, b).is_some() {
+        if !self.know_each_other(a, b) || !self.have_common_version(a, b) || self.network.session(a, b).is_some() {
             // No retry is needed: a start, the end of a session and a membership change each trigger a new attempt.
             return;
         }
@@ -33,13 +47,13 @@ impl World {
         if self.network.session(at, peer) != Some(session) {
             return;
         }
-        let incarnation = self.machines[peer].incarnation;
+        let (incarnation, version) = (self.machines[peer].incarnation, self.wire_version(at, peer));
         let Some(process) = &mut self.machines[at].process else { return };
         let (peer, session) = (replica(peer), SessionNumber::new(session));
         if let Some(before) = process.sessions.insert(peer, session) {
             process.inputs.push(Input::Disconnected { peer, session: before });
         }
-        process.inputs.push(Input::Connected { peer, session, incarnation });
+        process.inputs.push(Input::Connected { peer, session, incarnation, version });
         self.wake(at);
     }
 
@@ -134,10 +148,11 @@ impl World {
 
     fn receive(&mut self, from: usize, to: usize, session: u64, channel: Channel, bytes: Bytes) {
         let overtakes = self.plan.bug == Some(InjectedBug::MessagesAreReordered) && self.random.network.percent(50);
+        let version = self.wire_version(from, to);
         let Some(process) = &mut self.machines[to].process else { return };
         let (peer, session) = (replica(from), SessionNumber::new(session));
         let input = match channel {
-            Channel::Heartbeat => Input::Heartbeat { peer, bytes },
+            Channel::Heartbeat => Input::Heartbeat { peer, bytes, version },
             Channel::Control | Channel::Payload => Input::Received { peer, session, bytes },
         };
         if overtakes {

@@ -75,7 +75,9 @@ impl World {
 
     /// Checks an outgoing message.
     pub fn look_at_message(&mut self, at: usize, to: ReplicaId, bytes: &Bytes) -> Result<(), String> {
-        let message = PeerMessage::decode(bytes, WireVersion::NEWEST).map_err(|error| format!("MESSAGE {error}"))?;
+        // The session may have ended, and the peer may run another release by now. Its receiver checks the version.
+        let version = WireVersion::new(bytes[0]);
+        let message = PeerMessage::decode(bytes, version).map_err(|error| format!("MESSAGE {error}"))?;
         self.note(|| {
             let text: String = format!("{message:?}").chars().take(400).collect();
             format!("{at} -> {to}: {text}")

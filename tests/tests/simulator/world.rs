@@ -15,7 +15,7 @@ use crate::reference::Reference;
 use crate::retirement;
 use crate::scripts::{self, Scripts};
 use crate::trace_hash::TraceHash;
-use crate::upgrade::Finalization;
+use crate::upgrade::Upgrade;
 use bytes::Bytes;
 use skink_engine::command::SplitId;
 use skink_replication::batch::round::CallOutcome;
@@ -50,7 +50,7 @@ pub enum Next {
     Look { at: usize, life: u64 },
     Part { at: usize, life: u64 },
     Change,
-    Finalize,
+    Upgrade,
     SetNotifications,
     Retirement(retirement::Event),
     Operate,
@@ -80,6 +80,12 @@ pub enum Told {
     },
     /// A replica's removal was acknowledged.
     Removed(usize),
+    /// The outcome of a request to finalize the upgrade.
+    Finalization {
+        /// Whether a member ran the old release when the replica took the request.
+        must_refuse: bool,
+        outcome: BatchOutcome,
+    },
 }
 
 pub struct World {
@@ -122,7 +128,7 @@ pub struct World {
     pub copied_parts: u64,
     /// Number of graceful shutdowns.
     pub stops: u64,
-    pub finalization: Finalization,
+    pub upgrade: Upgrade,
     pub trace: Option<String>,
     pub hash: TraceHash,
 }
@@ -161,7 +167,7 @@ impl World {
             merged_spans: 0,
             copied_parts: 0,
             stops: 0,
-            finalization: Finalization::default(),
+            upgrade: Upgrade::default(),
             trace: None,
             hash: TraceHash::default(),
         };
@@ -189,7 +195,9 @@ impl World {
             let delay = world.random.faults.between(500, 3500) * MS;
             world.plan_in(delay, Next::IsolateLeader);
         }
-        world.plan_in(plan.seed % 19 * 150 * MS, Next::Finalize);
+        if plan.upgrades {
+            world.plan_in(plan.seed % 19 * 150 * MS, Next::Upgrade);
+        }
         if plan.notifications {
             world.plan_in(100 * MS, Next::SetNotifications);
         }
@@ -327,7 +335,7 @@ impl World {
                 self.ask_for_change();
                 Ok(())
             }
-            Next::Finalize => self.finalize(),
+            Next::Upgrade => self.advance_upgrade(),
             Next::SetNotifications => {
                 self.set_notifications();
                 Ok(())

@@ -99,11 +99,12 @@ fn select(spans: &[Span], sealed: Instance) -> &[Span] {
 mod tests {
     use super::{FULL_LEN, Instance, Span, select};
     use crate::backup::archive::{Extent, Mark};
+    use crate::version::ClusterVersion;
 
     fn span(from: u64, to: u64, len: u64) -> Span {
         let mark = |number| Mark { instance: Instance::new(number).unwrap(), time_ms: 0, digest: None };
         let extent = Extent { from: mark(from), to: mark(to), first_ms: 0 };
-        Span { path: "span".into(), cluster: 1, extent, len, cluster_version: 7 }
+        Span { path: "span".into(), cluster: 1, extent, len, cluster_version: ClusterVersion::V9 }
     }
 
     #[test]
@@ -124,7 +125,7 @@ mod tests {
 
     #[test]
     fn merge_stops_at_a_gap_a_full_span_and_another_cluster_version() {
-        let other_version = Span { cluster_version: 8, ..span(0, 2, 1) };
+        let other_version = Span { cluster_version: ClusterVersion::Next, ..span(0, 2, 1) };
         for (first, count) in [(span(0, 2, 1), 3), (span(0, 1, 1), 2), (span(0, 2, FULL_LEN), 2), (other_version, 2)] {
             assert_eq!(select(&[first, span(2, 3, 1), span(3, 4, 1)], Instance::ZERO).len(), count);
         }

@@ -13,7 +13,6 @@
 //! Integers are little-endian. Instances that executed nothing (markers, barriers and duplicates) have no record.
 
 use super::timeline::{Extent, Mark};
-use crate::command::ClusterVersion;
 use crate::directory::manifest::Manifest;
 use crate::env::{Disk, DiskFile, Open};
 use crate::error::Fault;
@@ -21,6 +20,7 @@ use crate::files;
 use crate::files::page;
 use crate::pacing::writeback::MAX_UNFLUSHED;
 use crate::position::Instance;
+use crate::version::ClusterVersion;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -28,10 +28,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"SKINKSPN";
-/// The format version: a [`Header`], then the cluster version. Version 1, which lacks the latter, is also read.
-const VERSION: u32 = 2;
-/// The cluster version of spans in format 1.
-const UNRECORDED_CLUSTER_VERSION: u16 = 5;
 const HEADER_LEN: usize = 256;
 const HEAD_LEN: usize = 24;
 /// Bytes that are read or written at a time.
@@ -42,6 +38,7 @@ struct Header {
     cluster: u64,
     extent: Extent,
     len: u64,
+    cluster_version: ClusterVersion,
 }
 
 /// A batch as it was executed.
@@ -66,8 +63,8 @@ pub struct Span {
     pub extent: Extent,
     /// The file's length, in bytes.
     pub len: u64,
-    /// The number of the cluster version at its end. This release may not support it.
-    pub cluster_version: u16,
+    /// The cluster version at its end.
+    pub cluster_version: ClusterVersion,
 }
 
 impl AsRef<Extent> for Span {
@@ -77,11 +74,6 @@ impl AsRef<Extent> for Span {
 }
 
 impl Span {
-    /// Returns whether it can be part of a range. One at cluster version 6 can, because no restorable base precedes it.
-    pub(super) fn is_compatible(&self) -> bool {
-        (UNRECORDED_CLUSTER_VERSION + 1..=ClusterVersion::NEWEST.into()).contains(&self.cluster_version)
-    }
-
     /// Returns the name that the file has in an archive.
     pub fn name(&self) -> String {
         format!("{:016}-{:016}.wal", self.extent.from.instance.get(), self.extent.to.instance.get())
@@ -102,14 +94,8 @@ impl Span {
         let found = file.len().map_err(Fault::io("reading", &path))?;
         let mut bytes = [0; HEADER_LEN];
         read_at(file.as_ref(), &path, &mut bytes, 0)?;
-        let version = page::version_of(MAGIC, &bytes);
-        let decoded = match version {
-            Some(1) => page::decode_version(MAGIC, 1, &bytes)
-                .map(|(header, padding)| ((header, UNRECORDED_CLUSTER_VERSION), padding)),
-            _ => page::decode_version(MAGIC, VERSION, &bytes),
-        };
-        let ((Header { cluster, extent, len }, cluster_version), padding) =
-            decoded.map_err(|what| Fault::undecodable(&path, version, VERSION, what))?;
+        let (Header { cluster, extent, len, cluster_version }, padding) =
+            page::decode_with_padding(MAGIC, &bytes).map_err(|error| error.into_fault(&path))?;
         let Extent { from, to, .. } = extent;
         if padding.iter().any(|&byte| byte != 0) || from.instance >= to.instance || to.instance > Instance::MAX {
             return Err(Fault::corrupt(&path, 0, "its header is invalid"));
@@ -287,11 +273,17 @@ impl SpanWriter {
     }
 
     /// Writes the header and makes the contents durable.
-    pub(super) fn finish(&mut self, cluster: u64, cluster_version: u16, from: Mark, to: Mark) -> Result<Span, Fault> {
+    pub(super) fn finish(
+        &mut self,
+        cluster: u64,
+        cluster_version: ClusterVersion,
+        from: Mark,
+        to: Mark,
+    ) -> Result<Span, Fault> {
         assert!(from.instance < to.instance, "a span covers at least one instance");
         self.write()?;
         let (extent, len) = (Extent { from, to, first_ms: self.first_ms.unwrap_or(to.time_ms) }, self.written);
-        let header = page::encode_version(MAGIC, VERSION, &(Header { cluster, extent, len }, cluster_version));
+        let header = page::encode_at(MAGIC, cluster_version, &Header { cluster, extent, len, cluster_version });
         self.file.write_all_at(&header, 0).map_err(Fault::io("writing", &self.path))?;
         self.file.sync_data().map_err(Fault::sync(&self.path))?;
         Ok(Span { path: self.path.clone(), cluster, extent, len, cluster_version })
@@ -311,7 +303,9 @@ mod tests {
         let mut writer = SpanWriter::create(&disk, path).unwrap();
         writer.append(&ArchivedBatch { instance: at(3), time_ms: 4, payload: "ab".into() }).unwrap();
         let from = Mark { instance: at(1), time_ms: 2, digest: Some(3) };
-        let span = writer.finish(9, 6, from, Mark { instance: at(5), time_ms: 6, digest: None }).unwrap();
+        let span = writer
+            .finish(9, crate::version::ClusterVersion::NEWEST, from, Mark { instance: at(5), time_ms: 6, digest: None })
+            .unwrap();
         let name = span.name();
         assert_eq!(name, "0000000000000001-0000000000000005.wal");
         let bytes = disk.read(path, 4096).unwrap();

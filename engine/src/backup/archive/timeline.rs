@@ -64,8 +64,6 @@ pub struct Base {
     pub mark: Mark,
     /// The total length of its segment files, in bytes.
     pub len: u64,
-    /// Whether this release can restore it. One at cluster version 6 is only kept, and backed up, until it expires.
-    pub is_restorable: bool,
 }
 
 impl Base {
@@ -73,7 +71,7 @@ impl Base {
     pub fn of(folder: PathBuf, manifest: &Manifest) -> Base {
         let mark = Mark { instance: manifest.instance, time_ms: manifest.time_ms, digest: Some(manifest.digest()) };
         let len = manifest.files().fold(0_u64, |len, (_, cut)| len.saturating_add(cut.length));
-        Base { folder, cluster: manifest.shape.cluster, mark, len, is_restorable: manifest.settings.is_some() }
+        Base { folder, cluster: manifest.shape.cluster, mark, len }
     }
 }
 
@@ -84,8 +82,6 @@ pub struct Timeline {
     pub bases: Vec<Base>,
     /// The spans.
     pub spans: Vec<Span>,
-    /// Spans whose commands only another release can execute. They are in no range.
-    pub incompatible: Vec<Span>,
 }
 
 impl Timeline {
@@ -104,10 +100,7 @@ impl Timeline {
             let path = folder.join(&name);
             let is_in_transition = path.extension().is_some_and(|it| it == "new" || it == "old" || it == "pruned");
             let added = if Span::instances_of_name(&name).is_some() {
-                Span::open(disk, &path).map(|span| match span.is_compatible() {
-                    true => found.spans.push(span),
-                    false => found.incompatible.push(span),
-                })
+                Span::open(disk, &path).map(|span| found.spans.push(span))
             } else if !is_in_transition && disk.metadata(&Manifest::path(&path)).is_ok() {
                 Manifest::read(disk, &path).map(|manifest| found.bases.push(Base::of(path, &manifest)))
             } else {
@@ -129,13 +122,6 @@ impl Timeline {
         self.bases.sort_by_key(|base| base.mark.instance);
         self.spans.extend(other.spans);
         self.spans.sort_by_key(|span| span.extent.from.instance);
-        self.incompatible.extend(other.incompatible);
-        self.incompatible.sort_by_key(|span| span.extent.from.instance);
-    }
-
-    /// Returns the ranges that this release can restore, oldest first.
-    pub fn restorable_ranges(&self) -> Vec<Extent> {
-        ranges(self.bases.iter().filter(|base| base.is_restorable), &self.spans)
     }
 
     /// Returns all ranges of history, oldest first.
@@ -149,8 +135,7 @@ impl Timeline {
     }
 
     /// Returns what a backup of the checkpoint at `instance` needs in order to restore everything before it: for each
-    /// range, its first base and its spans. If that base is not restorable, the first one that is follows, without
-    /// spans.
+    /// range, its first base and its spans.
     pub fn before(&self, instance: Instance) -> Vec<(&Base, Vec<&Span>)> {
         let earlier = self.ranges().into_iter().map(|range| range.from.instance).filter(|first| *first < instance);
         let range = |first| {
@@ -158,15 +143,7 @@ impl Timeline {
             spans.retain(|span| span.extent.from.instance < instance);
             Some((self.bases.iter().find(|base| base.mark.instance == first)?, spans))
         };
-        let mut needed: Vec<_> = earlier.filter_map(range).collect();
-        if let Some(first) = self.bases.iter().find(|base| base.is_restorable)
-            && first.mark.instance < instance
-            && needed.iter().all(|(base, _)| *base != first)
-        {
-            let at = needed.partition_point(|(base, _)| base.mark.instance < first.mark.instance);
-            needed.insert(at, (first, Vec::new()));
-        }
-        needed
+        earlier.filter_map(range).collect()
     }
 }
 

@@ -132,8 +132,8 @@ impl Value {
         Value {
             head: if size.elements == 0 { len.min(max_value_len) } else { head },
             len,
-            longest_record: head.max(average).max(size.longest_leaf).max(size.longest_branch).min(len),
-            longest_shared_record: head.max(size.longest_branch).max(NODE_LEN),
+            longest_record: head.max(average).max(size.longest_leaf).min(len),
+            longest_shared_record: head.max(NODE_LEN),
             elements: size.elements,
             unseen_len: size.unseen_len,
             growth,

@@ -7,10 +7,9 @@
 
 use crate::command::family::database::Flush;
 use crate::command::{
-    Action, ClusterVersion, Command, CommandError, Context, Effect, Effects, Guard, MAX_V7_KEY_LEN, Message, Reply,
-    Since, Transaction, max_record_value_len,
+    Action, Command, CommandError, Context, Effect, Effects, Guard, MAX_KEY_LEN, Message, Reply, Transaction,
+    max_record_value_len,
 };
-use crate::key::ValueType;
 use serde::{Deserialize, Serialize};
 
 /// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
@@ -40,14 +39,9 @@ impl Command {
     /// Returns the write set that the command carries, if it can be committed in this context. That of a transaction
     /// holds only if the state `is_in_order`. Without one, the command must be evaluated.
     #[inline]
-    pub(crate) fn prepared(
-        &self,
-        context: Context,
-        version: impl Fn() -> ClusterVersion,
-        is_in_order: impl Fn() -> bool,
-    ) -> Option<Prepared<'_>> {
+    pub(crate) fn prepared(&self, context: Context, is_in_order: impl Fn() -> bool) -> Option<Prepared<'_>> {
         match &self.action {
-            Action::Apply(apply) if apply.refusal(context, version()).is_none() => {
+            Action::Apply(apply) if apply.refusal(context).is_none() => {
                 let Apply { effects, messages, .. } = &**apply;
                 Some(Prepared { reply: Reply::Written(context.revision), effects, messages, work: apply.work() })
             }
@@ -77,18 +71,11 @@ pub struct Apply {
 }
 
 impl Apply {
-    /// Returns the first cluster version that has its records.
-    pub(in crate::command) fn since(&self) -> Since {
-        let is_chunked = |effect: &Effect| matches!(effect, Effect::Put { value_type: ValueType::ChunkedString, .. });
-        let has_long_key = |effect: &Effect| effect.key().is_some_and(|key| key.name.len() > MAX_V7_KEY_LEN);
-        if self.effects.iter().any(|effect| is_chunked(effect) || has_long_key(effect)) { Since::V8 } else { Since::V7 }
-    }
-
     /// Returns the reply if the command has no effect here.
-    pub(crate) fn refusal(&self, context: Context, version: ClusterVersion) -> Option<Reply> {
+    pub(crate) fn refusal(&self, context: Context) -> Option<Reply> {
         if self.guard != Guard::of(context) {
             Some(Reply::Aborted)
-        } else if !self.is_valid(context.max_value_len, version) {
+        } else if !self.is_valid(context.max_value_len) {
             Some(Reply::Failed(CommandError::Other("the changes of a script are malformed".into())))
         } else {
             None
@@ -101,12 +88,12 @@ impl Apply {
     }
 
     /// Returns whether a segment can store the effects. A flush has no key, so it sorts first.
-    fn is_valid(&self, max_value_len: usize, version: ClusterVersion) -> bool {
+    fn is_valid(&self, max_value_len: usize) -> bool {
         let fits = |effect: &Effect| match effect {
             Effect::Put { key, value, .. } => {
-                key.name.len() <= version.max_key_len() && value.len() <= max_record_value_len(max_value_len, version)
+                key.name.len() <= MAX_KEY_LEN && value.len() <= max_record_value_len(max_value_len)
             }
-            Effect::Delete { key } => key.name.len() <= version.max_key_len(),
+            Effect::Delete { key } => key.name.len() <= MAX_KEY_LEN,
             Effect::Flush => true,
         };
         self.effects.iter().all(fits) && self.effects.is_sorted_by(|one, next| one.key() < next.key())

@@ -7,7 +7,7 @@
 use crate::command::family::database::FLUSH_ADVICE;
 use crate::command::sizes::BACKLOG_FACTOR;
 use crate::command::{
-    CommandError, MAX_EFFECTS, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_V7_KEY_LEN, MAX_WORK,
+    CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
     MAX_WRITTEN_LEN,
 };
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
@@ -38,7 +38,7 @@ impl Limit {
     pub fn max(self, max_value_len: usize) -> u64 {
         match self {
             Limit::Work => MAX_WORK,
-            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_V7_KEY_LEN) as u64,
+            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_KEY_LEN) as u64,
             Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
             Limit::Effects => MAX_EFFECTS as u64,
             Limit::RangeDeletions => MAX_RANGE_LIMIT.into(),

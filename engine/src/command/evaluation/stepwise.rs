@@ -139,7 +139,7 @@ impl Stepwise {
     fn write(&mut self, command: &Command, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
         let mut budget = self.budget.next_in_call();
         let scanned = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
-        let checked = command.check_keys_up_to(budget.max_keys(), || overlay.settings().version);
+        let checked = command.check_keys_up_to(budget.max_keys());
         if let Err(error) = checked.and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
             return Ok(Reply::Failed(error));
         }

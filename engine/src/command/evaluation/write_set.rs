@@ -3,12 +3,12 @@
 //! It holds the latest change to each key, and turns those of one revision into the effects that the store commits. An
 //! [`Overlay`] shows them on top of the state.
 
-use crate::command::ClusterVersion;
 use crate::command::sizes::CHANGE_OVERHEAD;
 use crate::command::{Effect, Effects, EvaluationSettings, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
 use crate::position::Revision;
+use crate::version::ClusterVersion;
 use bytes::Bytes;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;

@@ -6,12 +6,12 @@ mod fields;
 pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
 
 use super::chunks::{len_of, read, read_all, string};
-use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::sizes::chunk_len;
 use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Stored, Usage};
 use crate::key::ValueType;
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

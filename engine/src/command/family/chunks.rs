@@ -1,8 +1,8 @@
 //! The bytes of a string in either of its forms: plain, in one record, or chunked, in a tree.
 //!
-//! A command that replaces a string writes it plain. From cluster version 8, a command that changes a part of a long
-//! string, or its expiry, writes it as chunks once. Later such commands rewrite only the chunks that they change and
-//! the path to the head. No reply tells the two forms apart.
+//! A command that replaces a string writes it plain. A command that changes a part of a long string, or its expiry,
+//! writes it as chunks once. Later such commands rewrite only the chunks that they change and the path to the
+//! head. No reply tells the two forms apart.
 //!
 //! The tree is a list. All chunks but the last have the length that the head's metadata gives, so an offset leads to a
 //! rank. Strings never shrink in place, so chunks are only replaced and appended.
@@ -13,7 +13,7 @@ use crate::command::evaluation::view::{MAX_INTEGER_LEN, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::sizes::{chunk_len, min_chunked_len};
 use crate::command::tree::Tree;
-use crate::command::{ClusterVersion, Head, Order, Stored, Walk};
+use crate::command::{Head, Order, Stored, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use std::borrow::Cow;
@@ -84,7 +84,11 @@ pub(super) fn put_expiry(
 
 /// Returns whether a change to a plain string of `len` bytes converts it. Only the keys of a database can own a tree.
 fn is_worth_chunking(cx: &Evaluation<'_>, len: usize) -> bool {
-    len >= min_chunked_len(cx.context.max_value_len) && cx.version() >= ClusterVersion::V8 && cx.database.is_database()
+    #[cfg(any(test, feature = "testing"))]
+    if cx.version() >= crate::version::ClusterVersion::Next {
+        return false;
+    }
+    len >= min_chunked_len(cx.context.max_value_len) && cx.database.is_database()
 }
 
 fn put_chunked(cx: &mut Evaluation<'_>, key: &Bytes, value: Cow<'_, [u8]>, expires_at_ms: u64) -> Evaluated<()> {

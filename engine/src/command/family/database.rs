@@ -4,7 +4,6 @@
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
 use super::chunks::read_all;
-use crate::command::Since::{Always, V7};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -14,6 +13,7 @@ use crate::command::{
     Order, Pattern, Range, RangeQuery, Reply, Sequence, Stored, Usage, Walk,
 };
 use crate::key::{Key, KeyHash, Space, ValueType};
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -78,7 +78,7 @@ impl DatabaseCommand {
             Self::ReadRange(query) | Self::ListRange(query) | Self::CountRange(query) => {
                 (Always, Keys::Range(query), Usage::Read)
             }
-            Self::RankBySize(query) => (V7, Keys::Range(query), Usage::Read),
+            Self::RankBySize(query) => (Always, Keys::Range(query), Usage::Read),
             Self::DeleteRange(query) => (Always, Keys::Range(query), Usage::Take),
             Self::Scan { pattern, .. } => (Always, Keys::Scan(pattern.as_ref()), Usage::Read),
             Self::RandomKey { .. } => (Always, Keys::Scan(None), Usage::Read),

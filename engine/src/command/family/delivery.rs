@@ -13,7 +13,6 @@
 
 use super::collection::reply_with;
 use super::list::{self, Side};
-use crate::command::Since::V7;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{
@@ -22,6 +21,7 @@ use crate::command::{
 };
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +95,7 @@ impl DeliveryCommand {
             }
             Self::Return { slot, key, .. } => (std::slice::from_ref(key), slot, Usage::Write, Cost::SMALL),
         };
-        Description { since: V7, keys: Keys::Delivery { lists, slot }, usage, sets_expiry: false, cost }
+        Description { since: Always, keys: Keys::Delivery { lists, slot }, usage, sets_expiry: false, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
@@ -143,7 +143,7 @@ impl DeliveryCommand {
 }
 
 fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &DeliveryRecord) -> Evaluated<()> {
-    let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len, cx.version()));
+    let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len));
     if value.len() > max {
         return Err(CommandError::ValueTooLong { len: value.len() as u64, max }.into());
     }

@@ -7,11 +7,11 @@ pub use grid::{Area, Point};
 
 use super::collection::pay_for_sort;
 use super::sorted_set::{Computed, Edge, Selection, SortedSet};
-use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{CommandError, Description, Double, Float, Form, Item, Keys, Limit, Order, Reply, Sequence};
 use crate::command::{Usage, Walk};
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

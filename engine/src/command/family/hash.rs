@@ -4,7 +4,6 @@
 //! varint, and then the field's value. The tree's metadata is the last position given out.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};
-use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::encoding::shared;
 use crate::command::encoding::varint;
@@ -14,6 +13,7 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
 use crate::command::{CommandError, Description, EventClass, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
 use crate::key::ValueType;
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

@@ -5,11 +5,11 @@ mod sketch;
 pub use sketch::register_of;
 
 use super::chunks::{self, string};
-use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{Description, EventClass, Keys, Limit, Reply, Usage};
 use crate::key::ValueType;
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sketch::{Encoded, MAX_LEN, Sketch};

@@ -2,7 +2,6 @@
 
 use super::chunks::{put_expiry, read_integer};
 use super::preview;
-use crate::command::Since::{Always, V8};
 use crate::command::description::Cost;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::{OrphanPart, Tree, reap};
@@ -10,6 +9,7 @@ use crate::command::{
     CommandError, Condition, Description, EventClass, Expiry, Head, Keys, Order, Reply, Stored, Unmet, Usage,
 };
 use crate::key::{Key, Space, ValueType, record_len};
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -107,7 +107,7 @@ impl KeyspaceCommand {
             Self::Delete { keys } | Self::Sweep { keys } => {
                 (Always, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false)
             }
-            Self::Purge { keys } => (V8, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
+            Self::Purge { keys } => (Always, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
             Self::DeleteIf { key, .. } => (Always, Keys::one(key), Usage::Take, Cost::SMALL, false),
             Self::Read { keys, .. } => {
                 (Always, Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false)

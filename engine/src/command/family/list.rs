@@ -2,13 +2,13 @@
 
 use super::collection::{Indexes, reply_with};
 use super::portion::Portion;
-use crate::command::Since::{self, Always};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
 use crate::command::{CommandError, Description, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
 use crate::key::ValueType;
+use crate::version::Since::{self, Always};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

@@ -1,13 +1,13 @@
 //! Commands that may do less than they are asked, because a client can simply send them again: stream reads, claims,
 //! approximate trims and pops with a count.
 //!
-//! If they failed at a limit instead, so would every retry, and a few long elements would block a queue for good. From
-//! cluster version 8, they stop after the element that fills their portion. That depends only on the elements' lengths,
-//! so it is the same alone, in a transaction and on a draft (L2).
+//! If they failed at a limit instead, so would every retry, and a few long elements would block a queue for good. So
+//! they stop after the element that fills their portion. That depends only on the elements' lengths, so it
+//! is the same alone, in a transaction and on a draft (L2).
 
+use crate::command::Walk;
 use crate::command::evaluation::Evaluation;
 use crate::command::sizes::portion_len;
-use crate::command::{ClusterVersion, Walk};
 
 /// The bytes that an element counts besides its own. They cover its id or score in a reply.
 const ELEMENT_OVERHEAD: u64 = 32;
@@ -27,8 +27,7 @@ pub(super) struct Portion {
 impl Portion {
     /// Returns the portion of a command that returns its elements.
     pub(super) fn new(cx: &Evaluation<'_>) -> Portion {
-        let left = if cx.version() >= ClusterVersion::V8 { portion_len(cx.context.max_value_len) } else { u64::MAX };
-        Portion { left, overhead: ELEMENT_OVERHEAD }
+        Portion { left: portion_len(cx.context.max_value_len), overhead: ELEMENT_OVERHEAD }
     }
 
     /// Returns that of a command that makes entries pending. Each of them repeats the consumer's name.

@@ -3,7 +3,6 @@
 
 use super::hash::{Hash, HashOperation};
 use super::preview;
-use crate::command::Since::V7;
 use crate::command::description::Cost;
 use crate::command::encoding::shared;
 use crate::command::evaluation::missing::TryEach;
@@ -13,6 +12,7 @@ use crate::command::{
 };
 use crate::key::ValueType;
 use crate::position::Revision;
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +61,7 @@ impl RowCommand {
             }
         };
         let sets_expiry = matches!(self.operation, RowOperation::Set { expiry, .. } if expiry.is_time());
-        Description { since: V7, keys: Keys::one(&self.key), usage, sets_expiry, cost }
+        Description { since: Always, keys: Keys::one(&self.key), usage, sets_expiry, cost }
     }
 
     pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

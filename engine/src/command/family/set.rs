@@ -2,7 +2,6 @@
 //! order, which makes combining them a matter of merging.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
-use crate::command::Since::{self, Always};
 use crate::command::description::Cost;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::view::parse_integer;
@@ -10,6 +9,7 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::{Tree, WORK_PER_ENTRY};
 use crate::command::{Description, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
 use crate::key::ValueType;
+use crate::version::Since::{self, Always};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

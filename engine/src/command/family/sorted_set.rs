@@ -17,7 +17,6 @@ pub(super) use stored::SortedSet;
 use super::collection::{Indexes, MemberScan, Sample};
 use super::portion::Portion;
 use super::set::SetOperator;
-use crate::command::Since::{self, Always, V7};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::missing::TryEach;
@@ -25,6 +24,7 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{
     CommandError, Description, Double, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk,
 };
+use crate::version::Since::{self, Always};
 use bytes::Bytes;
 use computed::Operand;
 use serde::{Deserialize, Serialize};
@@ -290,7 +290,7 @@ impl SortedSetOperation {
                 (Always, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
             }
             Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (Always, Usage::Read, Cost::SMALL),
-            Self::RankWithScore { .. } => (V7, Usage::Read, Cost::SMALL),
+            Self::RankWithScore { .. } => (Always, Usage::Read, Cost::SMALL),
             Self::Scores(members) => (Always, Usage::Read, Cost::examines(members.len() as u64)),
             Self::Length => (Always, Usage::Inspect, Cost::SMALL),
             Self::Random { sample, .. } => (Always, Usage::Read, sample.cost()),

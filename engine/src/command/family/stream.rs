@@ -20,12 +20,12 @@ mod info;
 
 pub use id::{Interval, StreamId};
 
-use crate::command::Since::{self, Always, V7, V8};
 use crate::command::description::Cost;
 use crate::command::description::demand::WorstCase;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::{CommandError, Description, Keys, Order, Reply, Usage};
+use crate::version::Since::{self, Always};
 use bytes::Bytes;
 use entries::{Stream, whole};
 use serde::{Deserialize, Serialize};
@@ -212,8 +212,8 @@ impl StreamCommand {
                     reader.as_ref().map_or(WorstCase::None, |it| WorstCase::adds_pending(*count, &it.consumer));
                 (Keys::Listed(keys), (Always, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
             }
-            Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (V7, Usage::Read, Cost::SMALL)),
-            Self::SeeConsumer { keys, .. } => (Keys::Listed(keys), (V8, Usage::Write, Cost::SMALL)),
+            Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL)),
+            Self::SeeConsumer { keys, .. } => (Keys::Listed(keys), (Always, Usage::Write, Cost::SMALL)),
             Self::LastIds { keys } | Self::Probe { keys, .. } => {
                 (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL))
             }

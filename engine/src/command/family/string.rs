@@ -6,7 +6,6 @@ pub use subsequence::SubsequenceOutput;
 
 use super::chunks::{Editor, len_of, read, read_all, read_integer, string};
 use super::keyspace::{ExpiryRule, set_expiry};
-use crate::command::Since::Always;
 use crate::command::description::Cost;
 use crate::command::encoding::shared;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -15,6 +14,7 @@ use crate::command::{
     Versioned,
 };
 use crate::key::ValueType;
+use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -171,6 +171,10 @@ impl StringCommand {
             Self::Length { key } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
             Self::WritePart { key, offset, .. } => {
                 (Always, Keys::one(key), Usage::Write, Cost::edits(1, *offset), false)
+            }
+            #[cfg(any(test, feature = "testing"))]
+            Self::Append { key, .. } if key.starts_with(crate::version::NEXT_VERSION_KEY_PREFIX.as_bytes()) => {
+                (crate::version::Since::Next, Keys::one(key), Usage::Write, Cost::edits(1, 0), false)
             }
             Self::Append { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::edits(1, 0), false),
             Self::Increment { key, .. } => (Always, Keys::one(key), Usage::Update, Cost::SMALL, false),

@@ -7,7 +7,7 @@
 //! Backtracking takes a few steps per key byte on ordinary patterns, but one step per pattern element on adversarial
 //! ones. The bit-parallel NFA takes 1/64 of that worst case for any pattern, but has to build a table first.
 
-use crate::command::{MAX_CHANNEL_LEN, MAX_V7_KEY_LEN};
+use crate::command::MAX_CHANNEL_LEN;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
@@ -90,7 +90,7 @@ impl Matcher {
     }
 
     /// Returns whether the key matches, and the units of [work](crate::command::MAX_WORK) that this has taken. Only the
-    /// NFA of a pattern that is too long for any key of version 7 counts. It takes up to 17 million units for one key.
+    /// NFA counts. It takes up to 17 million units for one key.
     pub fn examine(&self, key: &[u8]) -> (bool, u64) {
         let Some(elements) = self.elements.as_ref().filter(|elements| elements.len() <= key.len()) else {
             return (false, 0);
@@ -100,8 +100,7 @@ impl Matcher {
             return (is_match, 0);
         }
         let nfa = self.ways.get_or_init(|| Nfa::new(elements, &self.runs));
-        let work = if elements.len() > MAX_V7_KEY_LEN { key.len() * nfa.words } else { 0 };
-        (nfa.lead_through(key), work as u64)
+        (nfa.lead_through(key), (key.len() * nfa.words) as u64)
     }
 
     /// Matches by backtracking. Returns `None` if that takes more than `steps` steps.

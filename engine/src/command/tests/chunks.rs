@@ -7,12 +7,13 @@ use crate::command::family::bitmap::{BitOperator, BitRange, Field, FieldAction, 
 use crate::command::family::keyspace::ExpiryRule;
 use crate::command::sizes::CHUNK_LEN;
 use crate::command::{
-    Action, BitmapCommand, ClusterVersion, Command, Effect, Expiry, HyperLogLogCommand, KeyspaceCommand, Limit,
-    Outcome, Put, PutMode, Reply, Size, StringCommand, View, check_collection, evaluate,
+    Action, BitmapCommand, Command, Effect, Expiry, HyperLogLogCommand, KeyspaceCommand, Limit, Outcome, Put, PutMode,
+    Reply, Size, StringCommand, View, check_collection, evaluate,
 };
 use crate::key::{Space, ValueType};
 use crate::testing::state::MapState;
 use crate::testing::strategies::string_history;
+use crate::version::ClusterVersion;
 use bytes::Bytes;
 use proptest::proptest;
 
@@ -48,14 +49,14 @@ fn is_chunked(session: &Session) -> bool {
 }
 
 proptest! {
-    /// Version 7 has only plain strings.
+    /// The next version of the test build has only plain strings.
     #[test]
     #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn replies_and_events_are_those_of_plain_strings(steps in string_history(1..=100)) {
-        let mut states = [ClusterVersion::V7, ClusterVersion::V8].map(MapState::at);
+        let mut states = [ClusterVersion::Next, ClusterVersion::V9].map(MapState::at);
         let notify = Command::from(Action::SetNotifications("AKEn".parse().unwrap()));
         states.iter_mut().for_each(|state| drop(state.execute(&notify, steps[0].context)));
-        for step in steps.iter().filter(|step| step.command.check_keys(|| ClusterVersion::V7).is_ok()) {
+        for step in &steps {
             let [plain, chunked] = states.each_mut().map(|state| {
                 let Outcome { reply, effects, messages } = state.evaluate(&step.command, step.context);
                 state.commit(&step.command, effects, step.context);
@@ -77,18 +78,20 @@ fn only_a_change_to_a_long_string_chunks_it() {
     let read_and_expire = StringCommand::ReadAndExpire { key: "k".into(), expiry: Expiry::InMs(5) }.into();
     let set_bit = BitmapCommand::Field { key: "k".into(), field: flip(9) }.into();
     for change in [append(), expire(Expiry::InMs(5)), read_and_expire, set_bit] {
-        assert!(chunks(ClusterVersion::V8, 16 << 10, &change), "{change:?}");
-        assert!(!chunks(ClusterVersion::V8, (16 << 10) - 1, &change) && !chunks(ClusterVersion::V7, 16 << 10, &change));
+        assert!(chunks(ClusterVersion::V9, 16 << 10, &change), "{change:?}");
+        assert!(
+            !chunks(ClusterVersion::V9, (16 << 10) - 1, &change) && !chunks(ClusterVersion::Next, 16 << 10, &change)
+        );
     }
     let get_bit = BitmapCommand::Field { key: "k".into(), field: Field { action: FieldAction::Get, ..flip(9) } }.into();
     for other in [set(20_000), get_bit, expire(Expiry::Never)] {
-        assert!(!chunks(ClusterVersion::V8, 16 << 10, &other));
+        assert!(!chunks(ClusterVersion::V9, 16 << 10, &other));
     }
 }
 
 #[test]
 fn expiry_right_after_a_write_leaves_no_orphan() {
-    let mut session = session(ClusterVersion::V8, 0);
+    let mut session = session(ClusterVersion::V9, 0);
     let pair = [set(20_000), expire(Expiry::InMs(5))];
     session.run(transaction(pair.to_vec()));
     pair.iter().for_each(|command| drop(session.run(command.clone())));
@@ -97,7 +100,7 @@ fn expiry_right_after_a_write_leaves_no_orphan() {
 
 #[test]
 fn internal_strings_stay_plain() {
-    let mut session = session(ClusterVersion::V8, 0);
+    let mut session = session(ClusterVersion::V9, 0);
     for command in [set(20_000), append()] {
         session.run(Command { database: Space::SCRIPTS, ..command });
     }
@@ -106,7 +109,7 @@ fn internal_strings_stay_plain() {
 
 #[test]
 fn small_change_is_a_small_write() {
-    let mut session = session(ClusterVersion::V8, MAX_LEN - 100);
+    let mut session = session(ClusterVersion::V9, MAX_LEN - 100);
     session.run(append());
     let rename = KeyspaceCommand::Rename { source: "k".into(), destination: "l".into(), replace: true };
     for (command, chunks) in [
@@ -144,7 +147,7 @@ fn longest_string_needs_no_more_work_than_a_plain_one() {
         KeyspaceCommand::Copy { source: key, destination: other, database: None, replace: true }.into(),
         super::read("l"),
     ];
-    let mut sessions = [ClusterVersion::V7, ClusterVersion::V8].map(|version| session(version, MAX_LEN - 1));
+    let mut sessions = [ClusterVersion::Next, ClusterVersion::V9].map(|version| session(version, MAX_LEN - 1));
     for (index, command) in commands.into_iter().enumerate() {
         let [plain, chunked] = sessions.each_mut().map(|session| {
             let (mut budget, mut context) = (Budget::new(MAX_LEN), session.context);
@@ -161,7 +164,7 @@ fn longest_string_needs_no_more_work_than_a_plain_one() {
 
 #[test]
 fn search_for_a_bit_reads_little_beyond_it() {
-    let mut session = session(ClusterVersion::V8, 0);
+    let mut session = session(ClusterVersion::V9, 0);
     session.run(Put::new(PutMode::Upsert, "k", vec![0; MAX_LEN]));
     for offset in [8 * MAX_LEN - 1, 8 * 3 * CHUNK_LEN, 8 * CHUNK_LEN - 1] {
         session.run(BitmapCommand::Field { key: "k".into(), field: flip(offset) });

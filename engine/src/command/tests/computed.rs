@@ -3,12 +3,11 @@
 use super::{Session, transaction};
 use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::family::string::SubsequenceOutput;
-use crate::command::{
-    BitmapCommand, ClusterVersion, Command, CommandError, Limit, MAX_WORK, Put, PutMode, Reply, StringCommand,
-};
+use crate::command::{BitmapCommand, Command, CommandError, Limit, MAX_WORK, Put, PutMode, Reply, StringCommand};
 use crate::key::Key;
 use crate::testing::model::Model;
 use crate::testing::state::MapState;
+use crate::version::ClusterVersion;
 use proptest::collection::vec;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 
@@ -104,7 +103,7 @@ fn transaction_shares_one_limit_and_fails_whole() {
 
 #[test]
 fn changed_bits_of_a_plain_string_count_as_rewritten() {
-    let mut session = Session { state: MapState::at(ClusterVersion::V7), ..large_session() };
+    let mut session = Session { state: MapState::at(ClusterVersion::Next), ..large_session() };
     let last_bit = |action| fields("k", (128 << 20) - 1, action, 1);
     let flips = vec![last_bit(FieldAction::Increment(1, Overflow::Wrap)); 17];
     session.run(set("k", vec![0; 16 << 20]));

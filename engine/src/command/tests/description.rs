@@ -5,9 +5,9 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::keyspace::Property;
 use crate::command::family::list::ListOperation;
 use crate::command::{
-    Access, Action, ClusterVersion, Command, Effect, EvaluationSettings, Footprint, HyperLogLogCommand,
-    KeyspaceCommand, ListCommand, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size,
-    Stored, StringCommand, View, Walk, evaluate, max_record_value_len,
+    Access, Action, Command, Effect, EvaluationSettings, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand,
+    MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View,
+    Walk, evaluate, max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -80,8 +80,7 @@ fn check_footprint(Step { command, context }: &Step, state: &MapState) -> Outcom
             Effect::Flush => assert!(index == 0 && is_unconfined, "a flush is the first effect, on everything"),
             Effect::Put { key, value, value_type, .. } => {
                 let max = context.max_value_len;
-                let max =
-                    if is_string(key, *value_type) { max } else { max_record_value_len(max, ClusterVersion::NEWEST) };
+                let max = if is_string(key, *value_type) { max } else { max_record_value_len(max) };
                 assert!(value.len() <= max, "a value of {} bytes", value.len());
                 assert!(seen.insert(key) && is_written(key), "one effect for a key, in the footprint");
             }

@@ -1,8 +1,7 @@
-//! Ties the encoding of commands to the [`ClusterVersion`].
+//! Pins the encoding of commands.
 //!
-//! Each version has a file in `tests/golden/commands`, with the bytes of one sample per line. A byte that is a tag is
-//! followed by the number of values that decode in its place, so a new variant changes the file even without a sample.
-//! `SKINK_REGENERATE_GOLDEN=1` creates the file of a new version, and never overwrites one.
+//! `tests/golden/commands.txt` has the bytes of one sample per line. A byte that is a tag is followed by the number of
+//! values that decode in its place, so a new variant changes the file even without a sample. `just golden` rewrites it.
 
 mod collections;
 mod sorted_set;
@@ -14,18 +13,19 @@ use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::family::list::Side;
 use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
-    Action, Apply, BitmapCommand, ClusterVersion, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry,
-    Flush, Guard, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition,
-    Publish, Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, Since, SplitId, SplitStep,
-    StringCommand, Transaction, TreeId, Unmet,
+    Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush, Guard,
+    HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition, Publish, Put,
+    PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, SplitId, SplitStep, StringCommand, Transaction,
+    TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
+use crate::version::ClusterVersion;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Bound;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The number of values that a tag of one byte can have.
 const TAG_VALUES: u8 = 128;
@@ -63,13 +63,12 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(sorted_set::geo().map(Command::from));
     all.push(sorted_set::sort().into());
     all.extend(stream::samples().into_iter().map(Command::from));
-    all.push(Action::Finalize(ClusterVersion::V7).into());
+    all.push(Action::Finalize(ClusterVersion::NEWEST).into());
     all.extend(delivery().map(Command::from));
     all.extend([Flush::Database(other), Flush::All].map(apply));
     all.push(Action::SetNotifications("Egx".parse().unwrap()).into());
     all.push(DatabaseCommand::RankBySize(RangeQuery::new(Range::all(), 2)).into());
     all.extend(row().map(|operation| RowCommand { key: key(), operation }.into()));
-    all.push(Action::Finalize(ClusterVersion::V8).into());
     all.push(apply_with_chunks());
     for step in [SplitStep::Retire, SplitStep::Cancel, SplitStep::Replace, SplitStep::Activate] {
         let last_ended = (step == SplitStep::Retire).then_some(SplitId(7));
@@ -228,28 +227,8 @@ fn tags_after(start: &[u8]) -> Vec<u8> {
     if decodes(&(TAG_VALUES - 1)) { Vec::new() } else { (0..TAG_VALUES).filter(decodes).collect() }
 }
 
-fn golden_path(version: ClusterVersion) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/commands/{version}.txt"))
-}
-
-/// Every variant has a sample, so a new one that claims to be of a released version fails here.
 #[test]
-fn commands_of_released_versions_are_exactly_those_of_their_releases() {
-    let parse = |line: &str| line.split(' ').map(|word| u8::from_str_radix(&word[..2], 16).unwrap()).collect();
-    for version in [ClusterVersion::V7, ClusterVersion::V8] {
-        let golden = fs::read_to_string(golden_path(version)).unwrap();
-        let released: BTreeSet<Vec<u8>> = golden.lines().map(parse).collect();
-        for command in samples() {
-            assert_eq!(version.allow(command.since()).is_ok(), released.contains(&encode(&command)), "{command:?}");
-        }
-        assert!(released.is_subset(&samples().iter().map(encode).collect()), "a released command has lost its sample");
-    }
-    let older = samples().iter().filter(|command| command.since() == Since::Always).count();
-    assert_eq!(older, 158, "the marks of released payloads are frozen");
-}
-
-#[test]
-fn encodings_match_newest_version() {
+fn encodings_match_the_golden_file() {
     let line = |command: &Command| {
         let bytes = encode(command);
         assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(command));
@@ -260,15 +239,15 @@ fn encodings_match_newest_version() {
         shown.collect::<Vec<_>>().join(" ") + "\n"
     };
     let lines: Vec<String> = samples().iter().map(line).collect();
-    let path = golden_path(ClusterVersion::NEWEST);
-    if !path.exists() && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands.txt");
+    if std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1") {
         fs::write(&path, lines.concat()).unwrap();
     }
-    let golden = fs::read_to_string(path).expect("create the file of a new version with SKINK_REGENERATE_GOLDEN=1");
+    let golden = fs::read_to_string(path).unwrap();
     for ((line, expected), command) in lines.iter().zip(golden.split_inclusive('\n')).zip(samples()) {
-        assert_eq!(line, expected, "the encoding has changed at {command:?}; that needs a new cluster version");
+        assert_eq!(line, expected, "the encoding has changed at {command:?}; see docs/reference/formats.md");
     }
-    assert_eq!(lines.len(), golden.lines().count(), "the commands have changed; that needs a new cluster version");
+    assert_eq!(lines.len(), golden.lines().count(), "the commands have changed; see docs/reference/formats.md");
 }
 
 #[test]

@@ -3,12 +3,13 @@
 use super::{Session, over, put};
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::{
-    ClusterVersion, Command, DatabaseCommand, EvaluationSettings, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN,
-    Order, Put, PutMode, Range, Reply, Settings, Stored, Transaction, View, Walk, evaluate,
+    Command, DatabaseCommand, EvaluationSettings, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode,
+    Range, Reply, Settings, Stored, Transaction, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
+use crate::version::ClusterVersion;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 

@@ -8,9 +8,9 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
-    ClusterVersion, Command, CommandError, Context, DatabaseCommand, Effect, Entry, EvaluationSettings, Expiry, Limit,
-    ListCommand, MAX_EFFECTS, MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery,
-    ReadTime, Reply, Settings, Stored, Transaction, View, Walk, evaluate, read_large,
+    Command, CommandError, Context, DatabaseCommand, Effect, Entry, EvaluationSettings, Expiry, Limit, ListCommand,
+    MAX_EFFECTS, MAX_RANGE_LIMIT, MAX_WORK, Order, Outcome, Pattern, Put, PutMode, Range, RangeQuery, ReadTime, Reply,
+    Settings, Stored, Transaction, View, Walk, evaluate, read_large,
 };
 use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
@@ -19,6 +19,7 @@ use crate::position::Revision;
 use crate::testing::model::Model;
 use crate::testing::state::{MapState, Record};
 use crate::testing::strategies::{records, single_command};
+use crate::version::ClusterVersion;
 use proptest::collection::vec;
 use proptest::proptest;
 
@@ -142,7 +143,7 @@ proptest! {
     fn every_effect_and_reply_is_charged_once(records in records(), commands in vec(single_command(), 40)) {
         let (state, context) = (MapState::from(records), Session::new().context);
         // A command with an overlong key is rejected before any part of it is evaluated.
-        for command in commands.iter().filter(|command| command.check_keys(|| state.settings().version).is_ok()) {
+        for command in commands.iter().filter(|command| command.check_keys().is_ok()) {
             check_charges(command, &state, context);
         }
     }

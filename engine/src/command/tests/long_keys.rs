@@ -3,10 +3,9 @@
 use super::{Session, over, transaction};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
-    Action, ClusterVersion, Command, CommandError, DatabaseCommand, Expiry, KeyspaceCommand, Limit, ListCommand,
-    MAX_KEY_LEN, MAX_V7_KEY_LEN, MAX_WORK, Message, Pattern, Put, PutMode, Range, RangeQuery, Reply, StringCommand,
+    Action, Command, CommandError, DatabaseCommand, Expiry, KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_WORK,
+    Message, Pattern, Put, PutMode, Range, RangeQuery, Reply, StringCommand,
 };
-use crate::testing::state::MapState;
 use bytes::Bytes;
 
 fn key(len: usize) -> Bytes {
@@ -48,17 +47,6 @@ fn only_creating_an_overlong_key_fails() {
         assert_eq!(session.run(command), too_long(MAX_KEY_LEN + 1, MAX_KEY_LEN));
         assert!(*session.state.entries() == before);
     }
-}
-
-#[test]
-fn version_7_refuses_to_name_a_long_key() {
-    let (mut session, long) =
-        (Session { state: MapState::at(ClusterVersion::V7), ..Session::new() }, key(MAX_V7_KEY_LEN + 1));
-    for command in [put(long.clone()), KeyspaceCommand::Delete { keys: vec![long.clone()] }.into()] {
-        assert_eq!(session.run(command), too_long(MAX_V7_KEY_LEN + 1, MAX_V7_KEY_LEN));
-    }
-    session.run(Action::Finalize(ClusterVersion::V8));
-    assert!(!session.run(put(long)).is_failure());
 }
 
 #[test]

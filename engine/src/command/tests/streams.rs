@@ -7,10 +7,7 @@ use crate::command::family::stream::{
     Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, SEEN_PRECISION_MS, StreamId,
     StreamOperation as Op, Trim,
 };
-use crate::command::{
-    ClusterVersion, CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand,
-};
-use crate::testing::state::MapState;
+use crate::command::{CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const LEN: u64 = 5_000;
@@ -33,11 +30,7 @@ fn read(consumer: Option<&'static str>, count: u64) -> StreamCommand {
 }
 
 fn with_entries(len: u64) -> Session {
-    with_entries_at(ClusterVersion::NEWEST, len)
-}
-
-fn with_entries_at(version: ClusterVersion, len: u64) -> Session {
-    let mut session = Session { state: MapState::at(version), ..Session::new() };
+    let mut session = Session::new();
     let progress = Ok(Progress { last_id: None, entries_read: None });
     (session.context.now_ms, session.context.max_value_len) = (NOW_MS, DEFAULT_MAX_VALUE_LEN);
     session.run(one(Op::CreateGroup { name: "group".into(), progress, creates_stream: true }));
@@ -115,15 +108,13 @@ fn empty_poll_changes_the_state_only_to_create_its_consumer_or_after_an_interval
         on_group(GroupOp::Claim(Ok((claim.clone(), vec![StreamId::ZERO], StreamId::ZERO)))),
         on_group(GroupOp::AutoClaim { claim, start: StreamId::ZERO, count: 1 }),
     ];
-    for version in [ClusterVersion::V7, ClusterVersion::V8] {
-        for poll in &polls {
-            let (mut session, is_refreshed) = (with_entries_at(version, 0), version >= ClusterVersion::V8);
-            for (elapsed_ms, is_changed) in [(1, true), (SEEN_PRECISION_MS - 1, false), (1, is_refreshed), (1, false)] {
-                let before = session.state.entries().clone();
-                session.context.now_ms += elapsed_ms;
-                session.run(poll.clone());
-                assert_eq!(*session.state.entries() != before, is_changed, "{poll:?} at {version}");
-            }
+    for poll in &polls {
+        let mut session = with_entries(0);
+        for (elapsed_ms, is_changed) in [(1, true), (SEEN_PRECISION_MS - 1, false), (1, true), (1, false)] {
+            let before = session.state.entries().clone();
+            session.context.now_ms += elapsed_ms;
+            session.run(poll.clone());
+            assert_eq!(*session.state.entries() != before, is_changed, "{poll:?}");
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::command::family::stream::{
 };
 use crate::command::sizes::portion_len;
 use crate::command::{
-    ClusterVersion, Command, Double, KeyspaceCommand, Limit, ListCommand, MAX_REPLY_LEN, MAX_WORK, Order, Reply,
-    SortedSetCommand, Stored, StreamCommand,
+    Command, Double, KeyspaceCommand, Limit, ListCommand, MAX_REPLY_LEN, MAX_WORK, Order, Reply, SortedSetCommand,
+    Stored, StreamCommand,
 };
 use crate::position::Revision;
 use crate::testing::state::{MapState, Record};
@@ -25,9 +25,9 @@ const MAX_VALUE_LEN: usize = 16 << 10;
 const LEN: u64 = 1200;
 const JOB_LEN: usize = 16_000;
 
-fn session(version: ClusterVersion) -> Session {
+fn session() -> Session {
     assert_eq!(portion_len(MAX_VALUE_LEN) * SCALE, portion_len(usize::MAX / 64));
-    let mut session = Session { state: MapState::at(version), ..Session::new() };
+    let mut session = Session { state: MapState::new(), ..Session::new() };
     session.context.max_value_len = MAX_VALUE_LEN;
     session
 }
@@ -82,15 +82,14 @@ fn on_group(operation: GroupOp) -> StreamCommand {
     on_stream(Op::Group { name: "group".into(), operation })
 }
 
-fn list(version: ClusterVersion) -> Session {
-    let (mut session, elements) = (session(version), (0..LEN).map(|number| job(number, JOB_LEN)).collect());
+fn list() -> Session {
+    let (mut session, elements) = (session(), (0..LEN).map(|number| job(number, JOB_LEN)).collect());
     session.run(on_list(ListOperation::Push { side: Side::Right, elements, only_if_exists: false }));
     session
 }
 
-fn sorted_set(version: ClusterVersion) -> Session {
-    let (mut session, entries) =
-        (session(version), (0..LEN).map(|it| (Double(it as f64), job(it, JOB_LEN / 4))).collect());
+fn sorted_set() -> Session {
+    let (mut session, entries) = (session(), (0..LEN).map(|it| (Double(it as f64), job(it, JOB_LEN / 4))).collect());
     let rule = Rule { adds: true, updates: Updates::Always };
     session.run(on_sorted_set(SortedSetOperation::Add { entries, rule, counts_changes: false }));
     session
@@ -105,8 +104,8 @@ fn add(len: usize, id: NewId, trim: Option<Trim>) -> StreamCommand {
 }
 
 /// Returns a stream with a group, whose entries have about `len` bytes.
-fn stream(version: ClusterVersion, len: usize) -> Session {
-    let (mut session, progress) = (session(version), Ok(Progress { last_id: None, entries_read: None }));
+fn stream(len: usize) -> Session {
+    let (mut session, progress) = (session(), Ok(Progress { last_id: None, entries_read: None }));
     session.run(on_stream(Op::CreateGroup { name: "group".into(), progress, creates_stream: true }));
     (1..=LEN).for_each(|ms| drop(session.run(add(len, NewId::Exact(id(ms)), None))));
     session
@@ -140,8 +139,7 @@ fn return_all(session: &mut Session, command: impl Fn(u64) -> StreamCommand) {
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn reads_and_claims_return_every_entry_in_portions() {
     let consumer = || Some(Bytes::from("consumer"));
-    assert!(run(&mut stream(ClusterVersion::V7, JOB_LEN), read(consumer(), None, u64::MAX)).is_failure());
-    let mut session = stream(ClusterVersion::V8, JOB_LEN);
+    let mut session = stream(JOB_LEN);
     return_all(&mut session, |done| read(None, Some(id(done)), u64::MAX));
     return_all(&mut session, |_| read(consumer(), None, u64::MAX));
     session.context.now_ms += 1;
@@ -158,8 +156,8 @@ fn reads_and_claims_return_every_entry_in_portions() {
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn pops_and_approximate_trims_remove_a_portion() {
     let trim = Trim { keep: Keep::Newest(100), limit: Some(10_000) };
-    let long_entries = |version| stream(version, JOB_LEN);
-    let cases: [(&dyn Fn(ClusterVersion) -> Session, Command); 4] = [
+    let long_entries = || stream(JOB_LEN);
+    let cases: [(&dyn Fn() -> Session, Command); 4] = [
         (&list, on_list(ListOperation::Pop { side: Side::Right, count: Some(LEN - 1) }).into()),
         (
             &sorted_set,
@@ -169,8 +167,7 @@ fn pops_and_approximate_trims_remove_a_portion() {
         (&long_entries, add(1, NewId::Automatic, Some(trim)).into()),
     ];
     for (queue, command) in cases {
-        assert!(run(&mut queue(ClusterVersion::V7), command.clone()).is_failure(), "{command:?}");
-        assert!(repeat(&mut queue(ClusterVersion::V8), command, 200) > 1);
+        assert!(repeat(&mut queue(), command, 200) > 1);
     }
 }
 
@@ -184,22 +181,14 @@ fn removal_beyond_the_limit_succeeds_after_smaller_steps() {
         ListCommand::Move { source: "k".into(), from: Side::Left, destination: "other".into(), to: Side::Right };
     let cases: [(Session, Command, Command); 4] = [
         (
-            list(ClusterVersion::V8),
+            list(),
             on_list(ListOperation::Trim(last)).into(),
             on_list(ListOperation::Trim(Indexes { start: 100, stop: -1 })).into(),
         ),
+        (list(), on_list(ListOperation::Remove { element: job(LEN - 1, JOB_LEN), count: 0 }).into(), to_other.into()),
+        (sorted_set(), on_sorted_set(remove_first(-100)).into(), on_sorted_set(remove_first(99)).into()),
         (
-            list(ClusterVersion::V8),
-            on_list(ListOperation::Remove { element: job(LEN - 1, JOB_LEN), count: 0 }).into(),
-            to_other.into(),
-        ),
-        (
-            sorted_set(ClusterVersion::V8),
-            on_sorted_set(remove_first(-100)).into(),
-            on_sorted_set(remove_first(99)).into(),
-        ),
-        (
-            stream(ClusterVersion::V8, JOB_LEN),
+            stream(JOB_LEN),
             add(1, NewId::Automatic, Some(trim(None))).into(),
             on_stream(Op::Trim(trim(Some(10_000)))).into(),
         ),
@@ -217,7 +206,7 @@ fn removal_beyond_the_limit_succeeds_after_smaller_steps() {
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn group_and_consumer_are_removed_after_acknowledging_in_steps() {
     // Each pending entry repeats this name.
-    let (consumer, mut full) = (job(0, JOB_LEN), stream(ClusterVersion::V8, 1));
+    let (consumer, mut full) = (job(0, JOB_LEN), stream(1));
     return_all(&mut full, |_| read(Some(consumer.clone()), None, u64::MAX));
     let mut shrunk = Session { state: full.state.clone(), ..full };
     for first in (1..LEN / 2).step_by(100) {

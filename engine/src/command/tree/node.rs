@@ -7,7 +7,7 @@
 //! Nodes split when they outgrow [`max_len`], and are removed when they are empty. They never merge: a sparse node is
 //! only as long as its entries.
 //!
-//! From cluster version 8, a long entry does not burden the others:
+//! A long entry does not burden the others:
 //!
 //! - A lower bound that would be long is [truncated](super::separator), so branches stay short.
 //! - The link to a [long leaf](Link::is_long) holds the start of its only key, even for the first child. Searches and
@@ -18,7 +18,7 @@ use super::{WORK_PER_ENTRY, separator};
 use crate::command::encoding::varint;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Effect, Evaluated, Evaluation};
-use crate::command::{ClusterVersion, Limit, Order, Walk};
+use crate::command::{Limit, Order, Walk};
 use crate::key::KeyBuf;
 use crate::position::Revision;
 use std::num::NonZero;
@@ -194,10 +194,7 @@ impl Node {
 
     #[inline]
     fn is_long_leaf(&self, cx: &Evaluation<'_>) -> bool {
-        self.len() == 1
-            && self.is_leaf()
-            && self.data.len() >= LONG_LEAF_FACTOR * max_len(cx)
-            && cx.version() >= ClusterVersion::V8
+        self.len() == 1 && self.is_leaf() && self.data.len() >= LONG_LEAF_FACTOR * max_len(cx)
     }
 
     pub(super) fn levels(&self) -> u64 {
@@ -412,7 +409,7 @@ impl Node {
     /// Returns the index of the child for a key.
     #[inline(always)]
     fn route(&mut self, cx: &mut Evaluation<'_>, nodes: &Nodes, key: &[u8]) -> Evaluated<usize> {
-        if key.len() >= separator::TRUNCATED_LEN && cx.version() >= ClusterVersion::V8 {
+        if key.len() >= separator::TRUNCATED_LEN {
             return self.route_long_key(cx, nodes, key);
         }
         Ok(self.search(key).unwrap_or_else(|after| after.saturating_sub(1)))
@@ -530,7 +527,7 @@ impl Node {
             let prefix = self.entry(index).0.to_vec();
             match position {
                 0 => self.add_leaf_before(index, &prefix, entry),
-                _ => self.adopt(index + 1, separator::between(cx, &prefix, key), Node::leaf(entry)),
+                _ => self.adopt(index + 1, separator::between(&prefix, key), Node::leaf(entry)),
             }
             return Ok(None);
         }
@@ -541,12 +538,12 @@ impl Node {
         if child.is_leaf() && child.encoded_len() + key.len() + value.len() + 4 > max_len(cx) {
             match child.position(place, key) {
                 Err(0) if edges.is_first || child.len() == 1 => {
-                    let separator = separator::between(cx, key, child.entry(0).0).to_vec();
+                    let separator = separator::between(key, child.entry(0).0).to_vec();
                     self.add_leaf_before(index, &separator, entry);
                     return Ok(None);
                 }
                 Err(at) if at == child.len() && (edges.is_last || at == 1) => {
-                    let separator = separator::between(cx, child.entry(at - 1).0, key);
+                    let separator = separator::between(child.entry(at - 1).0, key);
                     self.adopt(index + 1, separator, Node::leaf(entry));
                     return Ok(None);
                 }
@@ -586,7 +583,7 @@ impl Node {
         };
         left.data.shrink_to(2 * max_len);
         let key = match left.is_leaf() {
-            true => separator::between(cx, left.entry(at - 1).0, right.entry(0).0).to_vec(),
+            true => separator::between(left.entry(at - 1).0, right.entry(0).0).to_vec(),
             false => right.take_first_key(),
         };
         self.add_to_count(index, -(right.count() as i64));

@@ -10,10 +10,11 @@
 //! length in bytes. Heads and nodes are padded with zeros, because only a record of equal length is updated in place.
 
 use super::node::{Link, Node};
+use crate::command::MAX_KEY_LEN;
 use crate::command::encoding::varint;
 use crate::command::evaluation::{Effect, Evaluated, Evaluation};
 use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN, max_entry_len};
-use crate::command::{ClusterVersion, HIGHEST_MAX_VALUE_LEN, Limit, Stored};
+use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, Stored};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -27,12 +28,8 @@ const PADDING_STEP: usize = 256;
 
 /// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element, an
 /// anchor holds a key, and a delivery's record holds an element and a key.
-pub const fn max_record_value_len(max_value_len: usize, version: ClusterVersion) -> usize {
-    let longest_entry = match version {
-        ClusterVersion::V7 => max_value_len,
-        ClusterVersion::V8 => max_entry_len(max_value_len),
-    };
-    longest_entry + ENTRY_MARGIN + version.max_key_len()
+pub const fn max_record_value_len(max_value_len: usize) -> usize {
+    max_entry_len(max_value_len) + ENTRY_MARGIN + MAX_KEY_LEN
 }
 
 /// Identifies a tree with nodes: the revision that wrote its first node (8 bytes), and an ordinal within that revision

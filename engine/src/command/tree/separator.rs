@@ -1,14 +1,11 @@
 //! Separators: the lower bounds that a branch holds for its children.
 //!
 //! Two members with equal scores may differ only in their last byte. An exact separator would be as long as they are,
-//! and every write that passes its branch would rewrite it. From cluster version 8, such a separator is truncated.
+//! and every write that passes its branch would rewrite it. Such a separator is therefore truncated.
 //!
 //! **Keys that start with a separator of exactly [`TRUNCATED_LEN`] bytes may be on either side of it.** A search for
 //! one then compares it with the first key on the right. That is also correct if the separator just happens to have
 //! this length, so no mark is needed. Adjacent separators need not ascend: each only divides the keys.
-
-use crate::command::ClusterVersion;
-use crate::command::evaluation::Evaluation;
 
 /// The most bytes of an exact separator, which fill a branch. Up to here, a deeper tree costs less than loading leaves.
 pub(super) const MAX_LEN: usize = 1024;
@@ -17,12 +14,9 @@ pub(super) const TRUNCATED_LEN: usize = 128;
 
 /// Returns the separator of two adjacent keys: the shortest prefix of `right` that is greater than `left`, or all of it
 /// if there is none.
-pub(super) fn between<'k>(cx: &Evaluation<'_>, left: &[u8], right: &'k [u8]) -> &'k [u8] {
-    let is_bounded = cx.version() >= ClusterVersion::V8;
-    let compared = if is_bounded { MAX_LEN } else { usize::MAX };
-    let common = left.iter().zip(right).take(compared).take_while(|(left, right)| left == right).count();
-    let separator = right.get(..=common).unwrap_or(right);
-    if is_bounded { bounded(separator) } else { separator }
+pub(super) fn between<'k>(left: &[u8], right: &'k [u8]) -> &'k [u8] {
+    let common = left.iter().zip(right).take(MAX_LEN).take_while(|(left, right)| left == right).count();
+    bounded(right.get(..=common).unwrap_or(right))
 }
 
 /// Truncates a separator if it is too long.

@@ -6,8 +6,8 @@ use crate::command::family::hash::{HashOperation, Parts};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::sorted_set::{Edge, Rule, Selection, SortedSetOperation};
 use crate::command::{
-    Action, ClusterVersion, Command, Context, DEFAULT_MAX_VALUE_LEN, Double, Effect, EvaluationSettings, HashCommand,
-    KeyspaceCommand, ListCommand, Order, Range, Reply, SortedSetCommand, Stored, View, Walk, evaluate,
+    Command, Context, DEFAULT_MAX_VALUE_LEN, Double, Effect, EvaluationSettings, HashCommand, KeyspaceCommand,
+    ListCommand, Order, Range, Reply, SortedSetCommand, Stored, View, Walk, evaluate,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -81,7 +81,7 @@ impl Session {
         let (read, changed, mut written_len) = (read.len(), outcome.effects.len(), 0);
         for effect in outcome.effects {
             if let Effect::Put { value, .. } = &effect {
-                assert!(value.len() <= max_record_value_len(MAX_VALUE_LEN, self.state.settings().version));
+                assert!(value.len() <= max_record_value_len(MAX_VALUE_LEN));
                 written_len += value.len();
             }
             self.state.apply(effect, context);
@@ -164,20 +164,18 @@ fn large_elements_are_not_rewritten_by_their_neighbors() {
 #[test]
 fn oversized_elements_fail_without_effect() {
     let long = |len| Bytes::from(vec![1; len]);
-    for (version, longest_field) in [(ClusterVersion::V7, MAX_VALUE_LEN / 4), (ClusterVersion::V8, MAX_VALUE_LEN)] {
-        let mut session = Session { state: MapState::at(version), revision: 0 };
-        for command in [
-            push(Side::Left, [long(1), long(2 * MAX_VALUE_LEN)]),
-            set([long(2 * longest_field)], &long(1)),
-            set([long(1)], &long(2 * MAX_VALUE_LEN)),
-        ] {
-            let run = session.run(command);
-            assert!(run.reply.is_failure() && run.changed == 0, "{run:?}");
-        }
-        assert_eq!(session.run(set([long(longest_field)], &long(1))).reply, Reply::Integer(1));
-        let both = session.run(set([long(longest_field)], &long(MAX_VALUE_LEN)));
-        assert_eq!(both.reply.is_failure(), version == ClusterVersion::V7);
+    let mut session = Session::default();
+    for command in [
+        push(Side::Left, [long(1), long(2 * MAX_VALUE_LEN)]),
+        set([long(2 * MAX_VALUE_LEN)], &long(1)),
+        set([long(1)], &long(2 * MAX_VALUE_LEN)),
+    ] {
+        let run = session.run(command);
+        assert!(run.reply.is_failure() && run.changed == 0, "{run:?}");
     }
+    assert_eq!(session.run(set([long(MAX_VALUE_LEN)], &long(1))).reply, Reply::Integer(1));
+    let both = session.run(set([long(MAX_VALUE_LEN)], &long(MAX_VALUE_LEN)));
+    assert!(!both.reply.is_failure());
 }
 
 fn sorted_set(operation: SortedSetOperation) -> Command {
@@ -313,17 +311,12 @@ fn a_million_small_elements_are_within_the_limits() {
 }
 
 proptest! {
-    /// The first commands run at cluster version 7, whose separators are exact at any length.
     #[test]
     #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
-    fn members_with_long_common_prefixes_match_model(
-        before in vec(command_on_long_members(), 0..15),
-        after in vec(command_on_long_members(), 40),
-    ) {
-        let (mut state, mut model) = (MapState::at(ClusterVersion::V7), Model::new());
-        let finalize = Command::new(Space::DEFAULT, Action::Finalize(ClusterVersion::V8));
+    fn members_with_long_common_prefixes_match_model(commands in vec(command_on_long_members(), 40..55)) {
+        let (mut state, mut model) = (MapState::new(), Model::new());
         let read = [read_all("sorted".into(), ValueType::SortedSet).into(), hash(HashOperation::GetAll(Parts::Both))];
-        for (revision, command) in (1..).zip(before.into_iter().chain([finalize]).chain(after).chain(read)) {
+        for (revision, command) in (1..).zip(commands.into_iter().chain(read)) {
             let context = Context { revision: Revision::from_raw(revision), now_ms: 0, max_value_len: 64 << 10 };
             assert_eq!(state.execute(&command, context), model.execute(&command, context), "{command:?}");
             assert_intact(&state);

@@ -4,8 +4,8 @@ use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError};
 use crate::command::family::stream::{NewId, Progress, Reader, SEEN_PRECISION_MS, StreamOperation};
 use crate::command::{
-    Action, ClusterVersion, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY,
-    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StreamCommand,
+    Action, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEY_LEN,
+    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StreamCommand,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -95,7 +95,7 @@ fn guard_fails_at_any_other_revision_or_time() {
     let mut draft = begin(&engine, 7, 1000);
     draft.evaluate(&put("key", "value")).unwrap();
     let (context, command) = close(&mut draft).unwrap();
-    assert!(command.prepared(context, || ClusterVersion::NEWEST, || true).is_some());
+    assert!(command.prepared(context, || true).is_some());
     assert!(!command.is_blind(), "recovery must not take its write for granted");
     let instance = context.revision.instance();
     for (revision, now_ms) in
@@ -180,7 +180,7 @@ fn drafted_effects_are_bounded_for_the_whole_draft() {
     let kept = (0..40).filter_map(|_| {
         draft.evaluate(&rewrite).unwrap();
         let (context, command) = close(&mut draft).unwrap();
-        command.prepared(context, || ClusterVersion::NEWEST, || true).map(drop)
+        command.prepared(context, || true).map(drop)
     });
     assert_eq!(kept.count(), 16);
 }

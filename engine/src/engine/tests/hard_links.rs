@@ -2,12 +2,14 @@
 
 use super::{context, get, options, put};
 use crate::backup::verify::verify;
-use crate::command::{Action, ClusterVersion};
+use crate::command::Action;
 use crate::directory::Directory;
 use crate::engine::{Engine, EngineOptions, disown_linked_copies};
 use crate::env::Disk;
+use crate::env::Environment;
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::position::Instance;
+use crate::version::ClusterVersion;
 use std::path::Path;
 
 /// `cp -al /data /copy; sync`
@@ -58,15 +60,16 @@ fn interrupted_unsharing_leaves_directories_independent() {
 #[test]
 fn finalization_disowns_linked_copies_and_survives_later_ones() {
     let (environment, disk, _) = environment(1, 4 << 20);
-    let old = EngineOptions { version: Some(ClusterVersion::V7), ..options() };
+    let environment = Environment { supported_version: ClusterVersion::Next, ..environment };
+    let old = EngineOptions { version: ClusterVersion::V9, ..options() };
     let (engine, _) = Engine::open(environment.clone(), Path::new("/data"), old).unwrap();
     let version_of = |root: &str| Directory::at(Path::new(root)).read_format(&environment).map(|format| format.version);
     link_copy(&disk);
-    engine.store().execute(&Action::Finalize(ClusterVersion::V8).into(), context(1)).unwrap();
+    engine.store().execute(&Action::Finalize(ClusterVersion::Next).into(), context(1)).unwrap();
     assert!(version_of("/copy").unwrap_err().to_string().contains("hard-link copy"));
 
     disk.hard_link(Path::new("/data/FORMAT"), Path::new("/copy/second")).unwrap();
     disown_linked_copies(&engine).unwrap();
     disk.power_cut();
-    assert_eq!(version_of("/data").unwrap(), ClusterVersion::V8);
+    assert_eq!(version_of("/data").unwrap(), ClusterVersion::Next);
 }

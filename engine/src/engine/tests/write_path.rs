@@ -1,7 +1,7 @@
 //! Resident trees, runs, deferred versions and drafted write sets must leave exactly the state that plain evaluation
 //! does.
 //!
-//! The reference decodes every tree and writes every record for each command, as release 0.4.0 does.
+//! The reference decodes every tree and writes every record for each command.
 
 use super::full_disk::fill;
 use crate::command::family::collection::Indexes;

@@ -4,7 +4,7 @@
 //! follows a proven record whose length is readable, or the index image names it. Where neither helps, the scan tries
 //! every offset, and what it finds is unproven until it is beyond the reach of any value that began in the gap.
 
-use crate::command::{ClusterVersion, MAX_KEY_LEN, max_record_value_len};
+use crate::command::{MAX_KEY_LEN, max_record_value_len};
 use crate::env::{BLOCK, DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
@@ -40,7 +40,7 @@ pub(crate) struct Subject<'p> {
 
 impl Subject<'_> {
     fn max_record_value_len(self) -> usize {
-        max_record_value_len(self.max_value_len as usize, ClusterVersion::NEWEST)
+        max_record_value_len(self.max_value_len as usize)
     }
 }
 

@@ -5,7 +5,7 @@ use crate::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
     StreamOperation as Op, Trim,
 };
-use crate::command::{ClusterVersion, CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
+use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,6 @@ fn valid<T>(arguments: &Deferred<T>) -> Checked<&T> {
 #[derive(Clone, Copy)]
 struct Setting {
     context: Context,
-    version: ClusterVersion,
     portion: Portion,
 }
 
@@ -104,7 +103,7 @@ impl Execution<'_> {
     pub(super) fn streams(&mut self, command: &StreamCommand) -> Checked {
         let load = |key: &Bytes| self.load::<Stream>(key, ValueType::Stream);
         let mut copies = BTreeMap::new();
-        let setting = Setting { context: self.context, version: self.model.settings.version, portion: self.portion() };
+        let setting = Setting { context: self.context, portion: self.portion() };
         let reply = match command {
             StreamCommand::One { key, operation } => {
                 copies.entry(key).or_insert(load(key)?).execute(key, self.get(key).is_some(), operation, setting)?
@@ -393,8 +392,8 @@ impl ConsumerGroup {
         self.consumers.insert(name.clone(), Consumer { seen_ms, active_ms });
     }
 
-    fn register(&mut self, name: &Bytes, Setting { context: Context { now_ms, .. }, version, .. }: Setting) {
-        if self.consumers.get(name).is_none_or(|it| version >= ClusterVersion::V8 && now_ms >= it.seen_ms + 2000) {
+    fn register(&mut self, name: &Bytes, Setting { context: Context { now_ms, .. }, .. }: Setting) {
+        if self.consumers.get(name).is_none_or(|it| now_ms >= it.seen_ms + 2000) {
             self.see(name, now_ms, false);
         }
     }

@@ -22,7 +22,7 @@ pub(super) fn member() -> BoxedStrategy<Bytes> {
         6 => (-3..12).prop_map(|number: i32| number.to_string()),
         6 => (0..20).prop_map(|number| format!("member-{number}")),
         2 => select(vec!["", "a", "ab", "b"]).prop_map(String::from),
-        // The longest ones need a truncated separator, and are still within the limit of cluster version 7.
+        // The longest ones need a truncated separator.
         1 => (0..4).prop_map(|number| if number < 2 { format!("{number:->40}") } else { format!("{number:->1017}") }),
     ];
     text.prop_map(Bytes::from).boxed()

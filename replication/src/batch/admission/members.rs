@@ -17,7 +17,7 @@ const LAG_WINDOW: Duration = Duration::from_secs(10);
 /// For how long full members may stop a quorum that has space.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a replica reports to its peers, from wire version 8. All sizes are in bytes.
+/// What a replica reports to its peers. All sizes are in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// What its process may use.
@@ -92,12 +92,8 @@ impl Members {
         self.presence = presence;
     }
 
-    /// Records a peer's report, or `None` if it runs a release that sends none.
-    pub(super) fn set_report(&mut self, peer: ReplicaId, report: Option<Resources>) {
-        match report {
-            Some(report) => self.reports.insert(peer, report),
-            None => self.reports.remove(&peer),
-        };
+    pub(super) fn set_report(&mut self, peer: ReplicaId, report: Resources) {
+        self.reports.insert(peer, report);
     }
 
     /// Returns the size of the cluster.

@@ -42,7 +42,7 @@ impl Bench {
         let bench = Bench { admission: Admission::new(Arc::new(engine)), clock };
         bench.admission.prepare_report(|| 1000 * MIB);
         bench.set_presence([Presence::Serving; 2]);
-        (0..2).for_each(|index| bench.admission.on_report(peer(index), Some(reports[index])));
+        (0..2).for_each(|index| bench.admission.on_report(peer(index), reports[index]));
         bench
     }
 
@@ -69,9 +69,6 @@ fn write_must_fit_on_a_quorum_and_on_members_of_equal_capacity() {
     let bench = Bench::new([report(50, 1000), report(5, 100)]);
     bench.set_presence([Presence::Absent, Presence::Serving]);
     assert_eq!(bench.largest_draft(), 5, "the quorum needs the small disk");
-    bench.set_presence([Presence::Serving; 2]);
-    bench.admission.on_report(peer(0), None);
-    assert_eq!(bench.largest_draft(), 999, "the previous release is assumed to have space");
 }
 
 #[test]
@@ -119,7 +116,7 @@ fn writes_count_until_the_peers_have_executed_them() {
     bench.admission.set_executed(executed);
     drop(reservation);
     assert_eq!(bench.largest_draft(), 7);
-    (0..2).for_each(|index| bench.admission.on_report(peer(index), Some(Resources { executed, ..report(9, 100) })));
+    (0..2).for_each(|index| bench.admission.on_report(peer(index), Resources { executed, ..report(9, 100) }));
     assert_eq!(bench.largest_draft(), 9);
 }
 

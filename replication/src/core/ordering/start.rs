@@ -233,7 +233,7 @@ impl Ordering {
         let uncovered =
             || Fault::Refused(format!("the WAL lacks entries between instances {} and {last}", older.instance));
         let fast_forward = FastForward::load(cx.catalog()?, older.instance).map_err(Fault::Refused)?;
-        if fast_forward.is_some() || older.settings.is_none() || older.instance < self.configuration().start() {
+        if fast_forward.is_some() || older.instance < self.configuration().start() {
             return Err(uncovered());
         }
         let files = cx.engine.log_files();

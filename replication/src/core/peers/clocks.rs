@@ -26,8 +26,8 @@ use std::time::Duration;
 
 /// Clocks agree if they differ by at most this.
 const MAX_SKEW: Duration = Duration::from_millis(250);
-/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. A replica of 0.4.0 tolerates 5 s of
-/// skew from a clock that may be skewed by as much, and as long a delay in reading it.
+/// How far the ordered time may be ahead of a majority's clocks, in milliseconds. It is far above the skew that the
+/// members tolerate, so that a delay in reading a clock is not mistaken for a wrong time.
 pub const MAX_LEAD_MS: u64 = 15_000;
 
 /// A time for the log. Only [`Clocks::timestamp`] creates one.

@@ -29,7 +29,6 @@ use bytes::Bytes;
 use handoff::Handoff;
 use serde::{Deserialize, Serialize};
 use skink_engine::command;
-use skink_engine::command::ClusterVersion;
 use skink_engine::key::Generation;
 use skink_engine::position::Instance;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ pub enum PeerMessage {
     Status(ReplicaStatus, u64),
     /// The sender's active alarms, whenever they change.
     Alarms(AlarmSet),
-    /// The sender's disk space and memory, whenever they change. From wire version 8.
+    /// The sender's disk space and memory, whenever they change.
     Resources(Resources),
     /// The fingerprint of the sender's users, whenever it changes.
     Users(UsersFingerprint),
@@ -98,14 +97,14 @@ pub enum PeerMessage {
     Ping(Duration),
     /// The response to `Ping`, with the same time.
     Pong(Duration),
-    /// Follows each `Pong`. Times are in milliseconds since the Unix epoch. From wire version 8.
+    /// Follows each `Pong`. Times are in milliseconds since the Unix epoch.
     Clock {
         /// The sender's system clock.
         system_ms: u64,
         /// Its cluster time, if a majority has agreed on that.
         agreed_ms: Option<u64>,
     },
-    /// The sender's WAL latency whenever it changes; `None` if it has written too little. From wire version 8.
+    /// The sender's WAL latency whenever it changes; `None` if it has written too little.
     WalLatency(Option<WalLatency>),
     /// Bytes for the server on top of the receiver. They are not ordered, and may be lost.
     Note(Bytes),
@@ -113,7 +112,7 @@ pub enum PeerMessage {
     Script(ScriptMessage),
     /// The sender works on a long script or command, and its last status still holds.
     Busy,
-    /// A message about a damaged segment of a checkpoint. From wire version 8.
+    /// A message about a damaged segment of a checkpoint.
     SegmentCopy(SegmentCopy),
 }
 
@@ -164,9 +163,8 @@ pub enum ScriptMessage {
         ballot: Ballot,
         /// The calls.
         calls: Vec<Bytes>,
-        /// Their user. Before wire version 8 it is not sent, and so unknown.
-        #[serde(skip)]
-        owner: Option<Owner>,
+        /// Their user.
+        owner: Owner,
     },
     /// The response to `Run`.
     Ran {
@@ -283,8 +281,7 @@ mod kind {
     pub const RESOURCES: u8 = 27;
     pub const CLOCK: u8 = 28;
     pub const WAL_LATENCY: u8 = 29;
-    pub const OWNED_RUN: u8 = 30;
-    pub const SEGMENT_COPY: u8 = 31;
+    pub const SEGMENT_COPY: u8 = 30;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -341,11 +338,6 @@ impl PeerMessage {
             PeerMessage::Clock { system_ms, agreed_ms } => (extend(head(kind::CLOCK), &(system_ms, agreed_ms)), none),
             PeerMessage::WalLatency(latency) => (extend(head(kind::WAL_LATENCY), latency), none),
             PeerMessage::Note(bytes) => (head(kind::NOTE), bytes.clone()),
-            PeerMessage::Script(ScriptMessage::Run { id, ballot, calls, owner: Some(owner) })
-                if version.supports(ClusterVersion::V8) =>
-            {
-                (extend(head(kind::OWNED_RUN), &(id, ballot, owner, calls)), none)
-            }
             PeerMessage::Script(message) => (extend(head(kind::SCRIPT), message), none),
             PeerMessage::Busy => (head(kind::BUSY), none),
             PeerMessage::SegmentCopy(message) => (extend(head(kind::SEGMENT_COPY), message), none),
@@ -390,7 +382,7 @@ impl PeerMessage {
                 PeerMessage::Status(status, time_ms)
             }
             kind::ALARMS => PeerMessage::Alarms(whole(&rest)?),
-            kind::RESOURCES if version.supports(ClusterVersion::V8) => PeerMessage::Resources(whole(&rest)?),
+            kind::RESOURCES => PeerMessage::Resources(whole(&rest)?),
             kind::USERS => PeerMessage::Users(whole(&rest)?),
             kind::ADDRESSES => {
                 let addresses: Advertised = whole(&rest)?;
@@ -415,19 +407,15 @@ impl PeerMessage {
             kind::DIVERGED => PeerMessage::Diverged(whole(&rest)?),
             kind::PING => PeerMessage::Ping(whole(&rest)?),
             kind::PONG => PeerMessage::Pong(whole(&rest)?),
-            kind::CLOCK if version.supports(ClusterVersion::V8) => {
+            kind::CLOCK => {
                 let (system_ms, agreed_ms) = whole(&rest)?;
                 PeerMessage::Clock { system_ms, agreed_ms }
             }
-            kind::WAL_LATENCY if version.supports(ClusterVersion::V8) => PeerMessage::WalLatency(whole(&rest)?),
+            kind::WAL_LATENCY => PeerMessage::WalLatency(whole(&rest)?),
             kind::NOTE => PeerMessage::Note(rest),
-            kind::OWNED_RUN if version.supports(ClusterVersion::V8) => {
-                let (id, ballot, owner, calls) = whole(&rest)?;
-                PeerMessage::Script(ScriptMessage::Run { id, ballot, calls, owner: Some(owner) })
-            }
             kind::SCRIPT => PeerMessage::Script(whole(&rest)?),
             kind::BUSY => whole(&rest).map(|()| PeerMessage::Busy)?,
-            kind::SEGMENT_COPY if version.supports(ClusterVersion::V8) => PeerMessage::SegmentCopy(whole(&rest)?),
+            kind::SEGMENT_COPY => PeerMessage::SegmentCopy(whole(&rest)?),
             kind::CHANGE => PeerMessage::Change(whole(&rest)?),
             kind::CHANGE_REFUSED => {
                 let (configuration, why) = whole(&rest)?;

@@ -103,7 +103,7 @@ impl Forwarding {
             && let Some((id, submission)) = self.take_sendable()
         {
             let ballot = ordering.paxos.promise();
-            let run = ScriptMessage::Run { id, ballot, calls: submission.calls.clone(), owner: Some(submission.owner) };
+            let run = ScriptMessage::Run { id, ballot, calls: submission.calls.clone(), owner: submission.owner };
             links.send(cx, route, run);
             self.sent_bytes += submission_size(&submission.calls);
             self.sent.insert(id, Sent { submission, route, ballot, since: cx.now, is_withdrawn: false });

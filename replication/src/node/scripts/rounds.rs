@@ -50,7 +50,7 @@ pub(super) struct Submission {
     origin: Route,
     id: u64,
     ballot: Ballot,
-    owner: Option<Owner>,
+    owner: Owner,
     calls: Vec<Bytes>,
     /// The tick at which it arrived.
     since: u64,
@@ -62,7 +62,7 @@ impl Submission {
         origin: Route,
         id: u64,
         ballot: Ballot,
-        owner: Option<Owner>,
+        owner: Owner,
         calls: Vec<Bytes>,
         since: u64,
     ) -> Submission {
@@ -500,11 +500,11 @@ impl Running {
     }
 }
 
-/// Returns the user of a round's call, if it is known. Calls are numbered from 0.
-fn user_of_call(submissions: &[Submission], number: usize) -> Option<UserId> {
+/// Returns the user of a round's call. Calls are numbered from 0.
+fn user_of_call(submissions: &[Submission], number: usize) -> UserId {
     let mut owners =
         submissions.iter().flat_map(|submission| std::iter::repeat_n(submission.owner, submission.calls.len()));
-    owners.nth(number)?.map(|owner| owner.user)
+    owners.nth(number).unwrap_or_default().user
 }
 
 /// Returns how many of a round's submissions contain one of its first `calls` calls.

@@ -36,8 +36,7 @@ pub(super) enum Cause {
 /// A script, as called by one user.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Suspect {
-    /// `None` stands for all clients of replicas whose wire version names no users.
-    pub(super) user: Option<UserId>,
+    pub(super) user: UserId,
     /// `None` stands for all large requests without a script.
     pub(super) script: Option<ScriptId>,
 }
@@ -46,13 +45,12 @@ pub(super) struct Suspect {
 pub(super) struct Kill {
     pub(super) origin: Route,
     pub(super) id: u64,
-    pub(super) owner: Option<Owner>,
+    pub(super) owner: Owner,
 }
 
 impl Kill {
-    /// If either user is unknown, the kill is allowed: an endless loop must stay killable during an upgrade.
     fn may_end(&self, suspect: Suspect) -> bool {
-        self.owner.zip(suspect.user).is_none_or(|(owner, victim)| owner.is_admin || owner.user == victim)
+        self.owner.is_admin || self.owner.user == suspect.user
     }
 }
 
@@ -108,7 +106,7 @@ impl Runaways {
         &mut self,
         cx: &Context,
         calls: &mut [Completed],
-        user: Option<UserId>,
+        user: UserId,
         since: u64,
         interruption: Option<Cause>,
     ) {

@@ -6,7 +6,8 @@ use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::paxos::SessionNumber;
 use crate::recovery::RecoveryMode;
 use crate::types::wire::WireVersion;
-use skink_engine::command::{ClusterVersion, Settings};
+use skink_engine::command::Settings;
+use skink_engine::version::ClusterVersion;
 
 const HOUR: u64 = 3_600_000;
 

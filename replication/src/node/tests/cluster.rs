@@ -13,12 +13,12 @@ use crate::types::alarm::Alarm;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::ClusterVersion;
 use skink_engine::engine::{Cut, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::env::sim::{SimClock, SimDisk};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) const ENGINE: EngineOptions = EngineOptions {
     log_file_len: 1 << 20,
     max_value_len: 1 << 10,
     identity: Some(Identity { cluster: 7, seed: 8 }),
-    version: Some(ClusterVersion::NEWEST),
+    version: ClusterVersion::NEWEST,
     slots: None,
 };
 /// Ticks for which a session stays open after one of its ends is removed from the cluster.
@@ -65,8 +65,8 @@ pub(super) struct Cluster {
     known: BTreeMap<(ReplicaId, ReplicaId), u64>,
     last_session: u64,
     last_incarnation: u64,
-    /// The cluster version of the empty state on a disk that is not a founder's.
-    pub(super) version_of_newcomers: Option<ClusterVersion>,
+    /// The newest cluster version that the replicas support.
+    supported_version: ClusterVersion,
     wires: BTreeMap<(ReplicaId, ReplicaId), VecDeque<(SessionNumber, Bytes)>>,
     /// Peers that were rejected because of a stale data directory.
     pub(super) refused: BTreeSet<ReplicaId>,
@@ -136,6 +136,20 @@ impl Cluster {
 
     /// Creates a cluster on disks filled by `prepare`, which returns the instance of that initial state.
     pub(super) fn on(members: u8, recovery: RecoveryMode, prepare: impl Fn(&Environment) -> Instance) -> Cluster {
+        Cluster::create(members, recovery, ClusterVersion::NEWEST, prepare)
+    }
+
+    /// Creates a cluster whose replicas all run the next release, and which is not finalized yet.
+    pub(super) fn of_next_release(members: u8, recovery: RecoveryMode) -> Cluster {
+        Cluster::create(members, recovery, ClusterVersion::Next, |_| Instance::ZERO)
+    }
+
+    fn create(
+        members: u8,
+        recovery: RecoveryMode,
+        supported_version: ClusterVersion,
+        prepare: impl Fn(&Environment) -> Instance,
+    ) -> Cluster {
         let members: Vec<ReplicaId> = (1..=members).map(id).collect();
         let mut cluster = Cluster {
             machines: BTreeMap::new(),
@@ -146,7 +160,7 @@ impl Cluster {
             known: BTreeMap::new(),
             last_session: 0,
             last_incarnation: 1000,
-            version_of_newcomers: ENGINE.version,
+            supported_version,
             wires: BTreeMap::new(),
             refused: BTreeSet::new(),
             faults: BTreeMap::new(),
@@ -243,7 +257,7 @@ impl Cluster {
 
     fn connect(&mut self, a: ReplicaId, b: ReplicaId) {
         self.last_session += 1;
-        let (session, version) = (SessionNumber::new(self.last_session), WireVersion::NEWEST);
+        let (session, version) = (SessionNumber::new(self.last_session), WireVersion::of(self.supported_version));
         self.sessions.insert((a, b), session);
         for (from, to) in [(a, b), (b, a)] {
             let incarnation = self.machines[&to].membership.incarnation;
@@ -401,9 +415,10 @@ impl Cluster {
 
     fn send(&mut self, own: ReplicaId, peer: ReplicaId, session: SessionNumber, (head, body): (Vec<u8>, Bytes)) {
         let pair = (own.min(peer), own.max(peer));
-        assert_eq!(head[0], WireVersion::NEWEST.get(), "messages use the session's wire version");
+        let version = WireVersion::of(self.supported_version);
+        assert_eq!(head[0], version.get(), "messages use the session's wire version");
         let body = Bytes::from([&head[..], &body[..]].concat());
-        let message = || PeerMessage::decode(&body, WireVersion::NEWEST).unwrap();
+        let message = || PeerMessage::decode(&body, version).unwrap();
         if self.sessions.get(&pair) == Some(&session) && !self.loses.is_some_and(|it| it(&message())) {
             self.wires.entry((own, peer)).or_default().push_back((session, body));
         }
@@ -423,7 +438,7 @@ impl Cluster {
                 Output::Send { peer, session, head, body, .. } => self.send(own, peer, session, (head, body)),
                 Output::Heartbeat { peer, heartbeat } => {
                     if self.sessions.contains_key(&(own.min(peer), own.max(peer))) {
-                        let version = WireVersion::NEWEST;
+                        let version = WireVersion::of(self.supported_version);
                         self.node(peer.get()).heartbeat_received(own, &heartbeat.encode(version), version);
                     }
                 }
@@ -495,7 +510,7 @@ impl Cluster {
     pub(super) fn say(&mut self, from: u8, to: u8, body: impl FnOnce(u8) -> Vec<u8>) {
         let (from, to) = (id(from), id(to));
         let session = self.sessions[&(from.min(to), from.max(to))];
-        let body = body(WireVersion::NEWEST.get());
+        let body = body(WireVersion::of(self.supported_version).get());
         self.wires.entry((from, to)).or_default().push_back((session, body.into()));
     }
 

@@ -6,7 +6,8 @@ use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::node::message::Transfer;
 use crate::recovery::Fallback;
 use crate::recovery::RecoveryMode;
-use skink_engine::command::{ClusterVersion, Settings};
+use skink_engine::command::Settings;
+use skink_engine::version::ClusterVersion;
 
 #[test]
 fn late_answer_cannot_skip_newly_accepted_entries() {

@@ -608,7 +608,12 @@ fn invalid_script_messages_have_no_effect() {
     let (mut cluster, leader, follower) = three();
     let (answer, round) = begin(&mut cluster, follower, &["n"]);
     let (ballot, other) = (cluster.node(leader).core.paxos().promise(), follower % 3 + 1);
-    let run = |ballot, count| ScriptMessage::Run { id: u64::MAX, ballot, calls: vec!["n".into(); count], owner: None };
+    let run = |ballot, count| ScriptMessage::Run {
+        id: u64::MAX,
+        ballot,
+        calls: vec!["n".into(); count],
+        owner: Owner::default(),
+    };
     let ran = |id, count| ScriptMessage::Ran { id, outcomes: vec![Ok("9".into()); count] };
     for (from, to, message) in [
         (other, leader, run(ballot, 0)),

@@ -1,26 +1,18 @@
-//! Finalizing an upgrade, and joining a cluster whose log began at cluster version 6.
+//! Finalizing an upgrade.
 
-use super::cluster::{Answer, Cluster, ENGINE, id};
+use super::cluster::{Answer, Cluster, id};
 use super::handoff::{busy, slow, write};
 use crate::batch::BatchOutcome;
 use crate::core::options::RecoveryMode;
-use crate::core::peers::message::{PeerMessage, Transfer};
-use crate::node::{Node, Output};
+use crate::node::Output;
 use crate::paxos::SessionNumber;
 use crate::types::wire::WireVersion;
-use skink_engine::command::ClusterVersion::{self, V7, V8};
 use skink_engine::command::{Action, DatabaseCommand};
-use skink_engine::directory::manifest::Manifest;
-use skink_engine::engine::{Engine, EngineOptions};
-use skink_engine::position::Instance;
-use std::path::Path;
+use skink_engine::version::ClusterVersion::{self, Next, V9};
 use std::sync::Arc;
 
 fn unfinalized(members: u8, recovery: RecoveryMode) -> Cluster {
-    let mut cluster = Cluster::on(members, recovery, |environment| {
-        Engine::open(environment.clone(), Path::new("/data"), EngineOptions { version: Some(V7), ..ENGINE }).unwrap();
-        Instance::ZERO
-    });
+    let mut cluster = Cluster::of_next_release(members, recovery);
     cluster.check_equal(&Vec::from_iter(1..=members));
     cluster.run(20);
     cluster
@@ -42,17 +34,13 @@ fn outcome(cluster: &mut Cluster, answer: &Answer<BatchOutcome>) -> Result<(), S
 fn versions(cluster: &mut Cluster, number: u8) -> [ClusterVersion; 3] {
     let engine = &cluster.node(number).core.cx.engine;
     let format = engine.directory().read_format(engine.environment()).unwrap();
-    [
-        engine.version(),
-        format.version,
-        engine.checkpoints().newest_checkpoint().unwrap().manifest().settings.unwrap().version,
-    ]
+    [engine.version(), format.version, engine.checkpoints().newest_checkpoint().unwrap().manifest().settings.version]
 }
 
 /// Gives replica 1 a session in which the stopped replica 3 runs the previous release.
 fn connect_previous_release(cluster: &mut Cluster) -> SessionNumber {
     let session = SessionNumber::new(1000);
-    cluster.node(1).connected(id(3), session, 1, WireVersion::new(7));
+    cluster.node(1).connected(id(3), session, 1, WireVersion::of(V9));
     cluster.node(1).take_outputs();
     session
 }
@@ -83,26 +71,26 @@ fn finalization_is_refused_if_it_would_be_left_pending() {
     cluster.leave_free(2, 0);
     let answer = finalize(&mut cluster, 2);
     assert!(outcome(&mut cluster, &answer).unwrap_err().starts_with("the disk is full"));
-    assert_eq!(versions(&mut cluster, 3), [V7; 3]);
+    assert_eq!(versions(&mut cluster, 3), [V9; 3]);
 }
 
 #[test]
 fn client_command_of_newer_version_is_refused_until_finalization() {
     let mut cluster = unfinalized(3, RecoveryMode::Handoff);
-    let answer = cluster.execute(1, Action::Finalize(V8).into());
+    let answer = cluster.execute(1, Action::Finalize(Next).into());
     assert!(outcome(&mut cluster, &answer).unwrap_err().contains("skink upgrade --finalize"));
-    assert_eq!(versions(&mut cluster, 1), [V7; 3]);
+    assert_eq!(versions(&mut cluster, 1), [V9; 3]);
     let answer = finalize(&mut cluster, 1);
     outcome(&mut cluster, &answer).unwrap();
-    for command in [Action::Finalize(V8).into(), DatabaseCommand::FlushAll.into()] {
+    for command in [Action::Finalize(Next).into(), DatabaseCommand::FlushAll.into()] {
         let answer = cluster.execute(1, command);
         outcome(&mut cluster, &answer).unwrap();
     }
     cluster.power_cut(1);
     cluster.start(1);
-    assert_eq!(versions(&mut cluster, 1), [V7, V8, V7], "replay begins at the checkpoint's version");
+    assert_eq!(versions(&mut cluster, 1), [V9, Next, V9], "replay begins at the checkpoint's version");
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(versions(&mut cluster, 1), [V8; 3]);
+    assert_eq!(versions(&mut cluster, 1), [Next; 3]);
 }
 
 #[test]
@@ -117,7 +105,7 @@ fn replica_that_misses_finalization_gets_version_with_state() {
         cluster.check_equal(&[1, 2]);
         cluster.heal();
         cluster.check_equal(&[1, 2, 3]);
-        assert_eq!(versions(&mut cluster, 3), [V8; 3], "{recovery:?}");
+        assert_eq!(versions(&mut cluster, 3), [Next; 3], "{recovery:?}");
         assert!(recovery != RecoveryMode::Handoff || cluster.node(3).handoff().is_some());
     }
 }
@@ -135,9 +123,9 @@ fn finalization_during_handoff_takes_effect_after_it() {
     let answer = finalize(&mut cluster, 1);
     outcome(&mut cluster, &answer).unwrap();
     assert!(!cluster.node(3).handoff().unwrap().is_done);
-    assert_eq!(versions(&mut cluster, 3), [V7; 3]);
+    assert_eq!(versions(&mut cluster, 3), [V9; 3]);
     cluster.check_equal(&[1, 2, 3]);
-    assert_eq!(versions(&mut cluster, 3), [V8; 3]);
+    assert_eq!(versions(&mut cluster, 3), [Next; 3]);
 }
 
 #[test]
@@ -146,71 +134,29 @@ fn session_with_previous_release_ends_at_finalization() {
     cluster.kill(3);
     let session = connect_previous_release(&mut cluster);
     let node = cluster.node(1);
-    for (version, is_open) in [(V7, true), (V8, false)] {
+    for (version, is_open) in [(V9, true), (Next, false)] {
         node.core.cx.engine.record_version(version).unwrap();
         node.end_cycle().unwrap();
         assert_eq!(node.core.cx.peers.is_open(id(3), session), is_open);
     }
 }
 
-/// Wipes a follower of a cluster whose log reaches back to its start, but must not be replayed from there. Returns its
-/// number and the leader's.
-fn wipe_follower(cluster: &mut Cluster) -> (u8, u8) {
-    cluster.put(1, "before");
-    let leader = cluster.leader().unwrap();
-    let wiped = leader % 3 + 1;
-    cluster.version_of_newcomers = None;
-    cluster.start_empty(wiped, leader);
-    (wiped, leader)
-}
-
 #[test]
-fn replica_with_a_placeholder_receives_a_state_and_executes_nothing_before() {
+fn replica_that_joins_after_finalization_gets_the_version() {
     for recovery in RecoveryMode::ALL {
-        // The replica is restarted at several stages of joining.
-        for ticks in [4, 16, 50] {
-            let mut cluster = unfinalized(3, recovery);
-            let (wiped, _) = wipe_follower(&mut cluster);
-            for tick in 0..60 {
-                if tick == ticks {
-                    cluster.kill(wiped);
-                    cluster.start(wiped);
-                }
-                let Node { core, checkpoints, .. } = cluster.node(wiped);
-                if core.execution.awaits_state() {
-                    assert_eq!((core.executed(), core.cx.engine.store().key_count()), (Instance::ZERO, 0));
-                    checkpoints.cut_between_markers(core);
-                    assert!(!checkpoints.is_in_flight(), "a cut would make the placeholder a state");
-                } else {
-                    let received = core.execution.skipped().max(core.cx.engine.checkpoints().last_checkpoint());
-                    assert!(received > Instance::ZERO, "{recovery:?} {ticks}");
-                }
-                cluster.tick();
-            }
-            cluster.until("it serves", |cluster| cluster.serves(wiped));
-            cluster.put(wiped, "after");
-            cluster.check_equal(&[1, 2, 3]);
-        }
+        let mut cluster = unfinalized(3, recovery);
+        let answer = finalize(&mut cluster, 1);
+        outcome(&mut cluster, &answer).unwrap();
+        let leader = cluster.leader().unwrap();
+        let wiped = leader % 3 + 1;
+        cluster.start_empty(wiped, leader);
+        assert_eq!(
+            versions(&mut cluster, wiped),
+            [V9; 3],
+            "it starts at the version that the cluster was founded with"
+        );
+        cluster.until("it serves", |cluster| cluster.serves(wiped));
+        cluster.check_equal(&[1, 2, 3]);
+        assert_eq!(versions(&mut cluster, wiped), [Next; 3], "{recovery:?}");
     }
-}
-
-#[test]
-fn checkpoint_at_version_6_is_declined_and_a_newer_one_is_requested() {
-    let mut cluster = unfinalized(3, RecoveryMode::Classic);
-    let (wiped, leader) = wipe_follower(&mut cluster);
-    cluster.node(leader).checkpoint(Box::new(|_| ()));
-    cluster.until("there is a checkpoint", |cluster| {
-        cluster.node(leader).core.cx.engine.checkpoints().last_checkpoint().get() > 0
-    });
-    cluster.put(leader, "after");
-    cluster.check_equal(&[leader, wiped % 3 + 1]);
-    cluster.start_empty(wiped, leader);
-    let checkpoint = cluster.node(leader).core.cx.engine.checkpoints().newest_checkpoint().unwrap();
-    let old = Manifest { settings: None, ..checkpoint.manifest().clone() };
-    let offer = PeerMessage::Transfer(Transfer::Begin { manifest: old.encode().into() });
-    cluster.node(wiped).inject(id(leader), offer).unwrap();
-    assert!(!cluster.node(wiped).recovery.download.is_busy());
-    cluster.until("it serves", |cluster| cluster.serves(wiped));
-    assert!(cluster.node(wiped).core.cx.engine.checkpoints().last_checkpoint() > old.instance);
-    cluster.check_equal(&[1, 2, 3]);
 }

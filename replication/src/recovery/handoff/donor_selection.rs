@@ -264,7 +264,7 @@ impl Recovery {
         let (executed, at_least) = match self.phase.handoff() {
             Some(handoff) if trigger == Trigger::Gap => (handoff.base(), handoff.snapshot_index().max(ahead)),
             Some(handoff) => (handoff.base(), handoff.snapshot_index()),
-            None if core.lacks_initial_state() => (core.executed(), core.initial_instance()),
+            None if core.lacks_initial_state() => (core.executed(), core.configuration().start()),
             None if !core.execution.is_in_order() => (core.executed(), ahead),
             None => (core.executed(), Instance::ZERO),
         };

@@ -17,8 +17,8 @@ const MAX_AGE: Duration = Duration::from_secs(2);
 pub struct Report {
     /// The peer's announcement.
     pub announcement: Announcement,
-    /// Whether the peer is reliable; `None` if its release cannot tell.
-    pub is_reliable: Option<bool>,
+    /// Whether the peer is reliable.
+    pub is_reliable: bool,
     /// A time of the monotonic clock that precedes the question.
     pub asked: Duration,
 }
@@ -83,9 +83,8 @@ impl Survey {
         match is_reliable {
             _ if announcement.founding.is_none() => Err("has an empty data directory"),
             _ if !self.is_same_cluster(announcement) => Err("belongs to another cluster"),
-            None => Err("runs release 0.4.0, which cannot tell whether it is ready"),
-            Some(true) if is_current => Ok(announcement),
-            Some(_) => Err("is not ready"),
+            true if is_current => Ok(announcement),
+            _ => Err("is not ready"),
         }
     }
 }

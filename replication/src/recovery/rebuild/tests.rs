@@ -4,7 +4,6 @@ use super::{Attempt, Rebuild, Report, check_not_due};
 use crate::cluster::bootstrap::{Announcement, Founding, Label};
 use crate::paxos::{Configuration, ReplicaId};
 use crate::repair_log::{RepairKind, RepairLog};
-use skink_engine::command::ClusterVersion;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::{Directory, label};
 use skink_engine::engine::{Engine, EngineOptions, Identity};
@@ -12,6 +11,7 @@ use skink_engine::env::sim::{Faults, SimClock, SimDisk, environment};
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use std::path::{Path, PathBuf};
 
 const OWN: ReplicaId = ReplicaId::FIRST;
@@ -33,7 +33,7 @@ fn founding() -> Founding {
         max_value_len: 1024,
         disks,
         slots: None,
-        version: Some(ClusterVersion::NEWEST),
+        version: ClusterVersion::NEWEST,
     }
 }
 
@@ -107,7 +107,7 @@ impl Member {
         Rebuild::prepare(&self.environment, root(), OWN, self.open().unwrap_err())
     }
 
-    fn hear(&self, rebuild: &mut Rebuild, peer: u8, announcement: &Announcement, is_reliable: Option<bool>) {
+    fn hear(&self, rebuild: &mut Rebuild, peer: u8, announcement: &Announcement, is_reliable: bool) {
         let (announcement, asked) = (announcement.clone(), self.environment.clock.elapsed());
         rebuild.heard(replica(peer), Report { announcement, is_reliable, asked });
     }
@@ -116,7 +116,7 @@ impl Member {
     fn start(&self) -> Result<(), Fault> {
         let Err(fault) = self.open() else { return Ok(()) };
         let mut rebuild = Rebuild::prepare(&self.environment, root(), OWN, fault)?;
-        [2, 3].into_iter().for_each(|peer| self.hear(&mut rebuild, peer, &announcement(1, &[1, 2, 3]), Some(true)));
+        [2, 3].into_iter().for_each(|peer| self.hear(&mut rebuild, peer, &announcement(1, &[1, 2, 3]), true));
         assert!(matches!(rebuild.attempt()?, Attempt::Replaced(_)));
         self.open()
     }
@@ -133,21 +133,19 @@ fn reason(rebuild: &Rebuild) -> String {
 fn waits_for_fresh_word_of_a_reliable_quorum_and_for_space() {
     let (member, usual) = (Member::new(1), announcement(1, &[1, 2, 3]));
     let (before, mut rebuild) = (member.files(root()), member.prepare().unwrap());
-    member.hear(&mut rebuild, 2, &usual, Some(true));
+    member.hear(&mut rebuild, 2, &usual, true);
     assert_eq!(reason(&rebuild), "replica 3 is down, or is damaged too");
     let foreign = Announcement { founding: Some(Founding { cluster: 9, ..founding() }), ..announcement(5, &[2, 3]) };
-    for (announcement, is_reliable, expected) in [
-        (&usual, Some(false), "replica 3 is not ready"),
-        (&usual, None, "replica 3 runs release 0.4.0"),
-        (&foreign, Some(true), "replica 3 belongs to another cluster"),
-    ] {
+    for (announcement, is_reliable, expected) in
+        [(&usual, false, "replica 3 is not ready"), (&foreign, true, "replica 3 belongs to another cluster")]
+    {
         member.hear(&mut rebuild, 3, announcement, is_reliable);
         assert!(reason(&rebuild).starts_with(expected), "{}", reason(&rebuild));
     }
     member.clock.advance(3000);
-    member.hear(&mut rebuild, 3, &usual, Some(true));
+    member.hear(&mut rebuild, 3, &usual, true);
     assert_eq!(reason(&rebuild), "replica 2 is down, or is damaged too");
-    member.hear(&mut rebuild, 2, &usual, Some(true));
+    member.hear(&mut rebuild, 2, &usual, true);
     member.disk.set_faults(Faults { capacity: 300 << 10, ..Faults::default() });
     assert!(reason(&rebuild).ends_with("free some space"));
     assert!(member.files(root()) == before && member.copies().is_empty());
@@ -159,12 +157,12 @@ fn waits_for_fresh_word_of_a_reliable_quorum_and_for_space() {
 fn only_the_newest_configuration_counts() {
     let member = Member::new(1);
     let mut rebuild = member.prepare().unwrap();
-    member.hear(&mut rebuild, 2, &announcement(1, &[1, 2, 3]), Some(true));
-    member.hear(&mut rebuild, 3, &announcement(2, &[1, 2, 3, 4]), Some(true));
+    member.hear(&mut rebuild, 2, &announcement(1, &[1, 2, 3]), true);
+    member.hear(&mut rebuild, 3, &announcement(2, &[1, 2, 3, 4]), true);
     assert_eq!(reason(&rebuild), "replica 2 is not ready, and replica 4 is down, or is damaged too");
-    member.hear(&mut rebuild, 3, &announcement(4, &[1, 3]), Some(true));
+    member.hear(&mut rebuild, 3, &announcement(4, &[1, 3]), true);
     assert_eq!(reason(&rebuild), "a cluster of 2 has no quorum without it");
-    member.hear(&mut rebuild, 3, &announcement(5, &[3]), Some(true));
+    member.hear(&mut rebuild, 3, &announcement(5, &[3]), true);
     assert_eq!(reason(&rebuild), "replica 1 is no longer a member");
 }
 
@@ -178,7 +176,7 @@ fn diverged_rolled_back_and_outdated_directories_need_a_person() {
     let member = Member::new(1);
     let mut rebuild = member.prepare().unwrap();
     let later = Announcement { incarnations: vec![(OWN, 900)], ..announcement(1, &[1, 2, 3]) };
-    [2, 3].into_iter().for_each(|peer| member.hear(&mut rebuild, peer, &later, Some(true)));
+    [2, 3].into_iter().for_each(|peer| member.hear(&mut rebuild, peer, &later, true));
     assert!(rebuild.attempt().unwrap_err().to_string().contains("a later data directory"));
     assert!(member.copies().is_empty());
 }

@@ -6,13 +6,14 @@ use crate::node::FastForward;
 use crate::paxos::{Ballot, Entry, OrderingFrame, ReplicaId, StopSign, Suffix};
 use crate::restore::{Error, LossCause, REVISION_STEP, Report, Request, Scope, Target, restore};
 use crate::types::header::{BatchId, Header};
-use skink_engine::command::{ClusterVersion, Command, Context, Put, PutMode};
+use skink_engine::command::{Command, Context, Put, PutMode};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
 use skink_engine::directory::manifest::{Manifest, ProxyPosition};
 use skink_engine::engine::{Engine, EngineOptions, Interrupt, RestoreOptions};
 use skink_engine::env::{DiskFile, Environment, Open, sim};
 use skink_engine::position::{Instance, LogPosition};
+use skink_engine::version::ClusterVersion;
 use skink_engine::wal::{FrameKind, LogWriter};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     log_file_len: 256 << 10,
     max_value_len: 1024,
     identity: None,
-    version: Some(ClusterVersion::NEWEST),
+    version: ClusterVersion::NEWEST,
     slots: None,
 };
 
@@ -71,7 +72,7 @@ impl Fixture {
             max_value_len: 1024,
             disks,
             slots: None,
-            version: Some(ClusterVersion::NEWEST),
+            version: ClusterVersion::NEWEST,
         });
         let label = Label {
             own: replica(1),

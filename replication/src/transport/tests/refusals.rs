@@ -30,11 +30,11 @@ fn only_loopback_is_allowed_without_tls() {
 fn version_mismatch_is_reported_with_advice() {
     let speaks =
         |number, oldest, newest| TransportOptions { versions: WireVersions::new(oldest, newest), ..options(number) };
-    for [first, second] in [[(1, 2), (3, 4)], [(3, 4), (1, 2)]] {
+    for [first, second] in [[(9, 10), (11, 12)], [(11, 12), (9, 10)]] {
         let (mut one, mut two) = (Member::new(speaks(1, first.0, first.1)), Member::new(speaks(2, second.0, second.1)));
         open_all(&mut [&mut one, &mut two], &[1, 2]);
         let [first, second] = [first, second].map(|(oldest, newest)| format!("versions {oldest} to {newest}"));
-        let advice = "upgrade the older one to a release that supports version 3";
+        let advice = "upgrade the older one to a release that supports version 11";
         until_refused(
             &mut one,
             &mut two,

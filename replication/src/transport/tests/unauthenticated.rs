@@ -128,18 +128,18 @@ fn incomplete_handshake_times_out() {
 
 #[test]
 fn unsupported_version_is_reported() {
-    let mut one = Member::new(TransportOptions { versions: WireVersions::new(3, 3), ..plaintext(1) });
+    let mut one = Member::new(TransportOptions { versions: WireVersions::new(9, 9), ..plaintext(1) });
     let mut raw = Raw::connect(&one);
-    raw.say_frame(&hello(WireVersions::new(8, 9)));
+    raw.say_frame(&hello(WireVersions::new(7, 8)));
     until(&mut [&mut one], |_| {
         raw.step();
         raw.is_closed
     });
     assert!(raw.has_received(
-        "replica 1 supports version 3 of the replication protocol, and the dialing replica versions 8 to 9: upgrade the"
+        "replica 1 supports version 9 of the replication protocol, and the dialing replica versions 7 to 8: skink 0.5"
     ));
     assert!(one.has_warning(&[
-        "the peer supports versions 8 to 9 of the replication protocol, and this replica version 3: upgrade the"
+        "the peer supports versions 7 to 8 of the replication protocol, and this replica version 9: skink 0.5"
     ]));
 }
 

@@ -42,7 +42,6 @@ type Answer = Option<BTreeMap<Bytes, u32>>;
 pub(super) enum Note {
     Question(u64, Question),
     Answer(u64, Answer),
-    /// From cluster version 8, as is its answer.
     Inquiry(u64, Bytes),
     Findings(u64, Bytes),
 }

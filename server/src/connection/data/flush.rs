@@ -19,7 +19,7 @@ use crate::proxy::errors::{check_active, command_error_text, refusal_text, repor
 use crate::proxy::{Completion, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{ClusterVersion, Command, CommandError, Demand, KeyspaceCommand, MAX_EFFECTS, Reply, View};
+use skink_engine::command::{Command, CommandError, Demand, KeyspaceCommand, MAX_EFFECTS, Reply, View};
 use skink_engine::engine::{PinnedCut, Store};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{Space, record_len};
@@ -127,11 +127,7 @@ impl Flush {
             bytes += record_len(key.len(), 0);
             keys.push(key);
         }
-        let command = match replica.engine().decided_version() {
-            ClusterVersion::V7 => KeyspaceCommand::Delete { keys },
-            ClusterVersion::V8 => KeyspaceCommand::Purge { keys },
-        };
-        Command::new(self.database, command)
+        Command::new(self.database, KeyspaceCommand::Purge { keys })
     }
 
     async fn execute(&mut self, step: Command) -> Result<(), String> {

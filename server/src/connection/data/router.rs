@@ -340,6 +340,6 @@ fn check_write(replica: &Replica, command: &Command, size: usize, sets_expiry: b
         return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
     }
     // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
-    command.check_keys(|| replica.engine().decided_version()).map_err(|error| format!("ERR {error}"))?;
+    command.check_keys().map_err(|error| format!("ERR {error}"))?;
     check_clock(replica, sets_expiry)
 }

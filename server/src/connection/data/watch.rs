@@ -85,10 +85,6 @@ impl Watches {
         keys: &[Bytes],
     ) {
         self.last_hash = hash(Some(database), keys);
-        let version = context.server.replica.engine().decided_version();
-        if let Err(error) = version.check_named_key(keys.iter().map(Bytes::len).max().unwrap_or(0)) {
-            return self.finish(pipeline, Err(format!("ERR {error}")));
-        }
         // Copy, so that the keys do not pin the whole input buffer.
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         if self.preconditions.len() + keys.len() > MAX_KEYS {

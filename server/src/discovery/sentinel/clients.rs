@@ -1,8 +1,8 @@
 //! The master's clients: the connections that were open at a replica while it was the master.
 //!
 //! An election closes no connection, because a client would then resend a write, requeue its running jobs or miss a
-//! message. The master's clients can therefore be at several replicas. From cluster version 8, they still see each
-//! other as on one server:
+//! message. The master's clients can therefore be at several replicas. They still see each other as on one
+//! server:
 //!
 //! | Command | Method |
 //! | --- | --- |
@@ -19,7 +19,6 @@ use crate::redis::ClientFilter;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::ClusterVersion;
 use skink_replication::runtime::Replica;
 use std::time::Duration;
 
@@ -56,11 +55,7 @@ pub(crate) struct MasterClients<'a> {
 impl MasterClients<'_> {
     /// Returns whether a client sees the master's clients at other replicas.
     pub(crate) fn are_visible_to(&self, client: &Client) -> bool {
-        self.clients.is_of_master(client.id()) && self.can_ask()
-    }
-
-    fn can_ask(&self) -> bool {
-        self.replica.engine().version() >= ClusterVersion::V8
+        self.clients.is_of_master(client.id())
     }
 
     /// Returns the sum of the findings of all peers that answer in time.
@@ -106,7 +101,7 @@ impl MasterClients<'_> {
     /// Keeps the broker informed of the subscriptions at other replicas, until the event loop ends.
     pub(crate) async fn follow_subscriptions(&self) {
         loop {
-            let is_needed = self.clients.serves_master() && self.can_ask();
+            let is_needed = self.clients.serves_master();
             let findings = if is_needed { self.ask(&Inquiry::Subscriptions).await } else { Findings::default() };
             self.broker.set_remote(findings.subscriptions);
             tokio::time::sleep(CENSUS_INTERVAL).await;

@@ -4,7 +4,6 @@ use crate::context::ServerContext;
 use crate::observability::info;
 use crate::statement::ShowTopic;
 use serde_json::{Value, json};
-use skink_engine::command::ClusterVersion;
 use skink_engine::key::Space;
 use skink_replication::repair_log::{INCIDENT_PERIOD, Repair};
 use skink_replication::runtime::Replica;
@@ -28,7 +27,7 @@ pub(super) fn status(server: &ServerContext) -> Value {
         "replicas": table(server, ShowTopic::Replicas),
         "alarms": table(server, ShowTopic::Alarms),
         "cluster_version": u16::from(engine.decided_version()),
-        "max_cluster_version": u16::from(ClusterVersion::NEWEST),
+        "max_cluster_version": u16::from(engine.supported_version()),
         "deliveries_open": engine.store().key_count_in(Space::DELIVERIES),
         "recent": recent,
         "repairs": repairs(replica),

@@ -5,9 +5,7 @@ use crate::client::shards::Coverage;
 use crate::client::{Access, Client, Reply, Timeouts};
 use crate::terminal::report;
 use skink_engine::backup::repository::{BLOCK_LEN, Source};
-use skink_engine::command::{FINALIZE_ADVICE, NEEDS_VERSION_6};
 use skink_engine::directory::manifest::Manifest;
-use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use std::ops::Range;
 
@@ -25,9 +23,6 @@ impl Remote {
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(BackupError::Unexpected)?;
-        if manifest.settings.is_none() {
-            return Err(Fault::Incompatible(format!("{address} {NEEDS_VERSION_6}; {FINALIZE_ADVICE}")).into());
-        }
         Ok((Remote(client), manifest))
     }
 

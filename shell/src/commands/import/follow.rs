@@ -26,7 +26,7 @@ use crate::terminal::{progress, report};
 use audit::{Audit, Writers};
 use error::Cause;
 use operator::{Operator, QUIET_TIME, Round, say};
-use skink_engine::command::{MAX_KEY_LEN, MAX_V7_KEY_LEN};
+use skink_engine::command::MAX_KEY_LEN;
 use skink_engine::key::ValueType;
 use sorted_set::Update;
 use std::collections::BTreeSet;
@@ -400,8 +400,6 @@ impl Follower {
             let find = |(name, reply): (&&'a [u8], Reply)| match reply {
                 Reply::Integer(-2) => None,
                 Reply::Integer(at_ms) => Some(Ok((*name, u64::try_from(at_ms).unwrap_or(u64::MAX)))),
-                // At cluster version 7, it is an error to name such a key.
-                Reply::Error(text) if name.len() > MAX_V7_KEY_LEN && ErrorCode::of(&text) == ErrorCode::Generic => None,
                 reply => Some(Err(PageError::Refused(reply.to_string()))),
             };
             names.iter().zip(target.pipeline(requests)?).filter_map(find).collect()

@@ -12,7 +12,7 @@ use super::target::{TargetError, refused};
 use crate::client::{Client, Reply};
 use crate::config::cli::Existing;
 use crate::dump::{CHUNK_WEIGHT, Part, Rebuild, Record, Request, Value, owned, weight};
-use skink_engine::command::MAX_V7_KEY_LEN;
+use skink_engine::command::MAX_KEY_LEN;
 use skink_engine::key::slot::Slot;
 use skink_engine::key::{Space, ValueType};
 use std::collections::BTreeMap;
@@ -178,13 +178,13 @@ impl Writes {
     }
 }
 
-/// The name starts with the key, so that a permission for a prefix covers it. Every cluster version accepts it.
+/// The name starts with the key, so that a permission for a prefix covers it.
 ///
 /// With `keeps_slot`, the last four characters give it the key's slot. A hash tag could not: it would have no effect
 /// after `{}`, for example.
 pub fn staging_key(key: &[u8], keeps_slot: bool) -> Vec<u8> {
     let suffix = format!("{STAGING_INFIX}{:08x}", crc32fast::hash(key));
-    let mut name = [&key[..key.len().min(MAX_V7_KEY_LEN - suffix.len())], suffix.as_bytes()].concat();
+    let mut name = [&key[..key.len().min(MAX_KEY_LEN - suffix.len())], suffix.as_bytes()].concat();
     if keeps_slot {
         // The hash is linear: slot(start + ending) = slot(start + zeros) ^ slot(ending).
         let start = name.len() - 4;
@@ -212,21 +212,21 @@ static ENDINGS: LazyLock<Vec<[u8; 4]>> = LazyLock::new(|| {
 /// Returns whether [`staging_key`] can have made this name. The checksum of a shortened key cannot be verified.
 pub fn is_staging_key(name: &[u8]) -> bool {
     let key = name[..name.len().saturating_sub(8)].strip_suffix(STAGING_INFIX.as_bytes());
-    key.is_some_and(|key| name.len() == MAX_V7_KEY_LEN || [false, true].iter().any(|it| staging_key(key, *it) == name))
+    key.is_some_and(|key| name.len() == MAX_KEY_LEN || [false, true].iter().any(|it| staging_key(key, *it) == name))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ENDINGS, MAX_V7_KEY_LEN, Slot, is_staging_key, staging_key};
+    use super::{ENDINGS, MAX_KEY_LEN, Slot, is_staging_key, staging_key};
 
     #[test]
     fn staging_key_has_the_slot_of_its_key() {
         assert!(ENDINGS.iter().map(|ending| Slot::of(ending)).eq(Slot::all()));
-        let long = "k".repeat(MAX_V7_KEY_LEN);
+        let long = "k".repeat(MAX_KEY_LEN);
         for key in ["", "a", "{a}b", "a{}b", "a{b", "a}b", &format!("{long}{{a}}"), &format!("{{{long}}}")] {
             let name = staging_key(key.as_bytes(), true);
             assert_eq!(Slot::of(&name), Slot::of(key.as_bytes()), "{key:.20}");
-            assert!(is_staging_key(&name) && name.len() <= MAX_V7_KEY_LEN, "{key:.20}");
+            assert!(is_staging_key(&name) && name.len() <= MAX_KEY_LEN, "{key:.20}");
         }
     }
 }

@@ -115,7 +115,7 @@ mod tests {
             alarms: vec![alarm],
             restorable: Vec::new(),
             stop_safety: Ok(()),
-            cluster_version: Some(7),
+            cluster_version: Some(9),
             is_upgrade_pending: false,
             shard: None,
             shard_state: Default::default(),

@@ -7,7 +7,8 @@ use crate::commands::upgrade;
 use crate::terminal::progress;
 use crate::terminal::sanitize::sanitize;
 use crate::terminal::table::{self, Column};
-use skink_engine::command::{ClusterVersion, FINALIZE_ADVICE, ShardState};
+use skink_engine::command::ShardState;
+use skink_engine::version::{ClusterVersion, UnsupportedVersion};
 use std::fmt::Write;
 
 const COLUMNS: [Column; 8] = [
@@ -59,8 +60,12 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
     if snapshot.is_upgrade_pending
         && let Some(version) = snapshot.cluster_version
     {
-        let advice = if version < ClusterVersion::OLDEST.into() { FINALIZE_ADVICE } else { upgrade::ADVICE };
-        let _ = writeln!(text, "upgrade unfinished at cluster version {version}; {advice}");
+        let _ = match ClusterVersion::try_from(version) {
+            Err(release @ UnsupportedVersion::Older) => {
+                writeln!(text, "the server runs {release}; {}", release.advice())
+            }
+            _ => writeln!(text, "upgrade unfinished at cluster version {version}; {}", upgrade::ADVICE),
+        };
     }
     let meaning = match snapshot.shard_state {
         ShardState::Active => "",
@@ -163,7 +168,7 @@ mod tests {
             recoveries: Vec::new(),
             restorable: Vec::new(),
             stop_safety: Err("replica 3 is catching up (lag 334)".into()),
-            cluster_version: Some(7),
+            cluster_version: Some(9),
             is_upgrade_pending: false,
             shard: None,
             shard_state: ShardState::Active,

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::wire::request;
-use skink_tests::{Certificates, Cluster, Release, Server, Watchdog, seed};
+use skink_tests::{Certificates, Cluster, Server, Watchdog, seed};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -278,27 +278,5 @@ fn disk_that_keeps_corrupting_stops_its_replica() {
     assert_eq!(cluster.wire(2).insist_on("SET k v"), "+OK\\r\\n");
     rebuild_by_hand(&mut cluster, 1);
     assert!(has_all_keys(&cluster, 1));
-    cluster.finish();
-}
-
-#[test]
-#[ignore = "slow, and builds the previous release"]
-fn previous_release_donates_a_segment_and_reads_the_history() {
-    let _watchdog = crate::upgrade::watchdog("previous_release_donates_a_segment_and_reads_the_history");
-    let mut cluster = Cluster::start_releases([Release::Previous; 3], OPTIONS);
-    let switch = |cluster: &mut Cluster, release: Release| {
-        cluster.server_mut(1).stop();
-        cluster.server_mut(1).set_release(release);
-        cluster.restart(1);
-        wait_until("all keys", || has_all_keys(cluster, 1) && is_ready(cluster, 1), String::new);
-    };
-    fill(&cluster);
-    switch(&mut cluster, Release::Current);
-    let file = flip(cluster.server(1), &value(7));
-    with_stale_reads(&cluster.addresses().client(1), || {
-        Supervisor::of(&[]).until(&mut cluster, "the repair", |it| has_all_keys(it, 1) && is_ready(it, 1));
-    });
-    switch(&mut cluster, Release::Previous);
-    assert_eq!(events(&cluster, 1), events_of_first_repair(&file));
     cluster.finish();
 }

@@ -4,7 +4,7 @@ use super::{PASSWORD, Process, Writers, assert_present, insist, wait_for_probe};
 use redis::Commands;
 use serde_json::Value;
 use skink_tests::cluster::{Addresses, REPLICAS};
-use skink_tests::{Certificates, Release, Watchdog, tools};
+use skink_tests::{Certificates, Watchdog, binary, tools};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -29,13 +29,12 @@ struct Pod {
 
 struct StatefulSet {
     object: Value,
-    release: Release,
     addresses: Addresses,
     certificates: Certificates,
 }
 
 impl StatefulSet {
-    fn parse(release: Release) -> StatefulSet {
+    fn parse() -> StatefulSet {
         let to_json = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
         let objects =
             serde_json::from_str(&tools::run(tools::python_with("yaml"), &["-c", to_json], MANIFEST)).unwrap();
@@ -45,7 +44,7 @@ impl StatefulSet {
         assert!(spec["ordinals"]["start"] == 1 && spec["replicas"] == 3 && spec["podManagementPolicy"] == "Parallel");
         let peers = items(&objects).find(|object| object["metadata"]["name"] == spec["serviceName"]).unwrap();
         assert_eq!(peers["spec"]["publishNotReadyAddresses"], true);
-        StatefulSet { object, release, addresses: Addresses::free(), certificates: Certificates::create() }
+        StatefulSet { object, addresses: Addresses::free(), certificates: Certificates::create() }
     }
 
     fn pod_spec(&self) -> &Value {
@@ -90,7 +89,7 @@ impl StatefulSet {
         let expand = |value: &Value, substitutions: &[(String, String)]| {
             substitutions.iter().rfold(text(value).to_string(), |value, (from, to)| value.replace(from, to))
         };
-        let mut command = Command::new(self.release.binary());
+        let mut command = Command::new(binary::skink());
         for variable in items(&container["env"]) {
             let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.labels['apps.kubernetes.io/pod-index']") => ordinal.to_string(),
@@ -120,7 +119,7 @@ impl StatefulSet {
 #[ignore = "slow, and needs PyYAML"]
 fn replacing_every_disk_when_ready_preserves_writes() {
     let _watchdog = Watchdog::minutes(10, "replacing_every_disk_when_ready_preserves_writes");
-    let set = StatefulSet::parse(Release::Current);
+    let set = StatefulSet::parse();
     let mut pods = Vec::new();
     for ordinal in REPLICAS {
         pods.push(set.start(ordinal));
@@ -150,17 +149,5 @@ fn replacing_every_disk_when_ready_preserves_writes() {
     for client in &clients {
         assert_present(client, &large_keys, large_value);
         assert_present(client, &keys, str::to_string);
-    }
-}
-
-#[test]
-#[ignore = "builds the previous release, and needs PyYAML"]
-fn previous_release_accepts_the_manifest() {
-    let _watchdog = crate::upgrade::watchdog("previous_release_accepts_the_manifest");
-    let set = StatefulSet::parse(Release::Previous);
-    let _pods = REPLICAS.map(|ordinal| set.start(ordinal));
-    for ordinal in REPLICAS {
-        set.wait_for("livenessProbe", ordinal);
-        set.wait_for("readinessProbe", ordinal);
     }
 }

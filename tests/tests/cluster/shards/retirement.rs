@@ -5,7 +5,7 @@ use skink_engine::command::{ShardState, SplitId};
 use skink_engine::directory::manifest::Manifest;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::server::run;
-use skink_tests::{Cluster, Release, Server, Watchdog, Wire};
+use skink_tests::{Cluster, Server, Watchdog, Wire};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 const REFUSED: &str = "-CLUSTERDOWN this cluster serves no data";
@@ -151,16 +151,4 @@ fn retirement_under_load_binds_a_replica_that_missed_it() {
     assert!((answered..=answered + uncertain).contains(&count), "{count} after {answered} and {uncertain} uncertain");
     cluster.assert_states_equal();
     cluster.finish();
-}
-
-#[test]
-#[ignore = "needs the previous release"]
-fn retirement_needs_a_finalized_upgrade() {
-    let _watchdog = Watchdog::minutes(20, "retirement_needs_a_finalized_upgrade");
-    let folder = tempfile::tempdir().unwrap();
-    Server::try_release_on(Release::Previous, folder.path(), SMALL).unwrap().stop();
-    let server = Server::on(folder.path(), &options());
-    let reply = server.wire().say("SHARD RETIRE 1");
-    assert!(reply.contains("skink upgrade --finalize"), "{reply}");
-    server.wire().exchange("UPGRADE FINALIZE; SHARD RETIRE 1; DBSIZE", "+OK; +OK; -CLUSTERDOWN");
 }

@@ -1,23 +1,26 @@
 //! Clusters in which both releases run.
 
-use super::{assert_no_way_back, copy, finalize, restart_as, try_finalize, version, wait_until_healthy, watchdog};
+use super::{
+    NEW, OLD, append_to_long_string, assert_new_command_at, assert_no_way_back, copy, finalize, restart_as,
+    try_finalize, version, wait_until_healthy, watchdog,
+};
 use crate::SMALL;
-use crate::disks::{lose_disk, wait_until_back};
+use crate::disks::lose_disk;
 use crate::load::Progress;
 use crate::restarts::PATIENT;
 use crate::scripts::{SHUTTING_DOWN, bank, patient};
-use skink_tests::Release::{self, Current, Previous};
+use skink_tests::Release::{self, Current, Next};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::collections::{contents, fill};
-use skink_tests::server::run;
+use skink_tests::server::run_release;
 use skink_tests::{Cluster, Server, seed};
 
 /// The number of scripts that each running replica must answer between two steps.
 const SCRIPTS: u64 = 5;
 
-/// Starts a cluster of the previous release, with a large collection of every type.
+/// Starts a cluster of the current release, with a large collection of every type.
 fn start(options: &[&str]) -> Cluster {
-    filled(Cluster::start_releases([Previous; 3], &[SMALL, PATIENT, options].concat()))
+    filled(Cluster::start_releases([Current; 3], &[SMALL, PATIENT, options].concat()))
 }
 
 fn filled(cluster: Cluster) -> Cluster {
@@ -26,10 +29,11 @@ fn filled(cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Adds a few elements to each of those collections.
+/// Adds a few elements to each of those collections, and a long string.
 fn fill_more(server: &Server) {
     let len: u32 = redis::cmd("LLEN").arg("large:list").query(&mut server.connect()).unwrap();
     fill(server, "large", len..len + 20);
+    append_to_long_string(server, &format!("large:string:{len}"));
 }
 
 /// Restarts a replica with another binary, as the guide says.
@@ -38,7 +42,7 @@ fn switch(cluster: &mut Cluster, replica: usize, release: Release) {
     cluster.server_mut(replica).stop();
     restart_as(cluster.server_mut(replica), release);
     wait_until_healthy(cluster);
-    assert_eq!(cluster.server(replica).info("max_cluster_version"), if release == Current { 8 } else { 7 });
+    assert_eq!(cluster.server(replica).info("max_cluster_version"), if release == Next { NEW } else { OLD });
 }
 
 /// Runs `step` under load. Then checks the digests of all replicas and the acknowledged writes, and returns the errors
@@ -62,11 +66,11 @@ fn planned(cluster: &mut Cluster, step: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
-#[ignore = "slow, and builds the previous release"]
+#[ignore = "slow: restarts every replica several times"]
 fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
     let _watchdog = watchdog("upgrade_rollback_and_finalization_leave_no_write_uncertain");
     let mut cluster = start(&[]);
-    for (release, is_leader_first) in [(Current, false), (Previous, false), (Current, true)] {
+    for (release, is_leader_first) in [(Next, false), (Current, false), (Next, true)] {
         planned(&mut cluster, |cluster| {
             // A leader that goes last hands over to the other release.
             let mut left = REPLICAS.to_vec();
@@ -79,9 +83,10 @@ fn upgrade_rollback_and_finalization_leave_no_write_uncertain() {
             }
         });
     }
-    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [7; 3]);
+    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [OLD; 3]);
     planned(&mut cluster, |cluster| finalize(cluster.server(cluster.follower())));
-    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [8; 3]);
+    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [NEW; 3]);
+    fill_more(cluster.server(1));
     cluster.finish();
 }
 
@@ -113,59 +118,25 @@ fn lead_and_recover(cluster: &mut Cluster, replica: usize, progress: &Progress) 
 }
 
 #[test]
-#[ignore = "slow, and builds the previous release"]
+#[ignore = "slow: needs a hand-off in each direction"]
 fn each_release_leads_and_recovers_the_other() {
     let _watchdog = watchdog("each_release_leads_and_recovers_the_other");
-    let mut cluster = filled(Cluster::start_releases_with_network([Previous; 3], &[SMALL, PATIENT].concat()));
+    let mut cluster =
+        filled(Cluster::start_releases_with_network([Next, Current, Current], &[SMALL, PATIENT].concat()));
+    assert_eq!(version(cluster.server(1)), OLD, "a cluster that both releases found starts at the older version");
     // One replica is alone with its release, so its followers, its successor and its donors all run the other.
-    for (upgraded, alone) in [(1, 1), (2, 3)] {
-        switch(&mut cluster, upgraded, Current);
-        under_load(&mut cluster, |cluster, progress| lead_and_recover(cluster, alone, progress));
-        under_load(&mut cluster, |cluster, _| {
-            lose_disk(cluster, alone);
-            wait_until_back(cluster, alone);
-        });
-        assert_eq!(version(cluster.server(1)), 7);
-    }
+    under_load(&mut cluster, |cluster, progress| lead_and_recover(cluster, 1, progress));
+    switch(&mut cluster, 2, Next);
+    under_load(&mut cluster, |cluster, progress| lead_and_recover(cluster, 3, progress));
     // Every replica starts from a directory in which the other release has crashed.
     under_load(&mut cluster, |cluster, _| {
         cluster.kill9_all();
-        for (replica, release) in [(1, Previous), (2, Previous), (3, Current)] {
+        for (replica, release) in [(1, Current), (2, Current), (3, Next)] {
             cluster.server_mut(replica).set_release(release);
         }
         cluster.restart_all();
     });
     cluster.finish();
-}
-
-/// Checks at `replica` that what came with cluster version 7 works while `leader` leads. Leaves no key behind.
-fn assert_has_version_7_features(cluster: &mut Cluster, replica: usize, leader: usize) {
-    let script = |source: &str| format!("EVAL {} 0", source.replace(' ', "\t"));
-    let many_keys = "local t = {} for i = 1, 2000 do t[i] = i end
-        for i = 1, 66 do redis.call('MSET', unpack(t)) end return 1000";
-    let names: String = (0..70_000).map(|number| format!(" {number}")).collect();
-    let cases = [
-        ("CONFIG SET notify-keyspace-events Ex", "+OK"),
-        (&script(many_keys), ":1000"),
-        (&format!("DEL{names}"), ":1000"),
-        (&script("return #('x'):rep(2^20):rep(65) / 2^20"), ":65"),
-        ("STATEMENT CREATE'row'SET'f'=1", "+OK"),
-        ("DEL row", ":1"),
-        ("RPUSH queue:a job", ":1"),
-        ("RPOP queue:a", "$3"),
-        ("WAITAOF 1 0 0", "*2"),
-        ("CONFIG SET notify-keyspace-events Eg", "+OK"),
-    ];
-    cluster.make_leader(leader);
-    let mut wire = cluster.wire(replica);
-    for (request, start) in cases {
-        let reply = wire.insist_on(request);
-        assert!(reply.starts_with(start), "{request:.200}: {reply}");
-    }
-    // A stall can return the job.
-    cluster.server(replica).wait_for_info("deliveries_open", |open| open == 0);
-    wire.insist_on("DEL queue:a");
-    cluster.assert_states_equal();
 }
 
 /// Checks that replica 1 refuses to finalize because of exactly these members.
@@ -178,42 +149,42 @@ fn assert_blocked_by(cluster: &Cluster, members: &[usize]) {
         Vec::from_iter(REPLICAS.into_iter().filter(is_named)) == members
     };
     wait_until("the refusal", names_only_those, || try_finalize(cluster.server(1)).text);
-    assert_eq!(version(cluster.server(1)), 7);
+    assert_eq!(version(cluster.server(1)), OLD);
 }
 
 #[test]
-#[ignore = "slow, and builds the previous release"]
-fn finalization_needs_every_member_and_excludes_the_previous_release() {
-    let _watchdog = watchdog("finalization_needs_every_member_and_excludes_the_previous_release");
+#[ignore = "slow: restarts every replica several times"]
+fn finalization_needs_every_member_and_excludes_the_old_release() {
+    let _watchdog = watchdog("finalization_needs_every_member_and_excludes_the_old_release");
     let mut cluster = start(&[]);
     let (expected, old_data) = (contents(cluster.server(1)), cluster.folder().join("old"));
-    switch(&mut cluster, 1, Current);
+    switch(&mut cluster, 1, Next);
     assert_blocked_by(&cluster, &[2, 3]);
-    assert_has_version_7_features(&mut cluster, 1, 3);
-    assert_has_version_7_features(&mut cluster, 3, 1);
-    switch(&mut cluster, 2, Current);
+    assert_new_command_at(cluster.server(1), OLD);
+    switch(&mut cluster, 2, Next);
     assert_blocked_by(&cluster, &[3]);
-    switch(&mut cluster, 3, Current);
+    switch(&mut cluster, 3, Next);
     cluster.server_mut(3).stop();
     assert_blocked_by(&cluster, &[3]);
     copy(cluster.server(3).data(), &old_data);
     cluster.restart(3);
     // The refusals have left the way back open.
-    switch(&mut cluster, 1, Previous);
     switch(&mut cluster, 1, Current);
+    switch(&mut cluster, 1, Next);
+    assert_new_command_at(cluster.server(1), OLD);
 
     finalize(cluster.server(1));
     for replica in REPLICAS {
-        assert_eq!(version(cluster.server(replica)), 8);
+        assert_eq!(version(cluster.server(replica)), NEW);
         cluster.kill9(replica);
         assert_no_way_back(cluster.server_mut(replica));
         wait_until_healthy(&cluster);
     }
-    // With a directory from before the finalization, the previous release starts, but no peer admits it.
+    // With a directory from before the finalization, the current release starts, but no peer admits it.
     cluster.server_mut(3).stop();
     let options = cluster.addresses().options(3, false, &["--request-timeout-ms", "1000"]);
     let options: Vec<&str> = options.iter().map(String::as_str).collect();
-    let old = Server::try_release_on(Previous, &old_data, &options).unwrap();
+    let old = Server::try_release_on(Current, &old_data, &options).unwrap();
     wait_until("advice to upgrade", || old.log().contains("upgrade the older one"), || old.log());
     let read = || old.wire().say("GET refused");
     wait_until("the missing quorum to be reported", || read().starts_with("-CLUSTERDOWN"), read);
@@ -221,11 +192,12 @@ fn finalization_needs_every_member_and_excludes_the_previous_release() {
     drop(old);
     assert_no_way_back(cluster.server_mut(3));
     assert!(contents(cluster.server(3)) == expected);
+    REPLICAS.into_iter().for_each(|replica| assert_new_command_at(cluster.server(replica), NEW));
     cluster.finish();
 }
 
 #[test]
-#[ignore = "slow, and builds the previous release"]
+#[ignore = "slow: replaces several disks"]
 fn joining_replica_takes_the_version_of_the_cluster() {
     let _watchdog = watchdog("joining_replica_takes_the_version_of_the_cluster");
     // A hand-off and a checkpoint transfer carry the version in different ways.
@@ -241,13 +213,13 @@ fn joining_replica_takes_the_version_of_the_cluster() {
             wait_until_healthy(cluster);
             assert!(contents(cluster.server(replica)) == expected);
         };
-        replace(&mut cluster, 1, Current);
-        assert_eq!(version(cluster.server(1)), 7);
-        switch(&mut cluster, 2, Current);
-        replace(&mut cluster, 3, Previous);
-        switch(&mut cluster, 3, Current);
+        replace(&mut cluster, 1, Next);
+        assert_eq!(version(cluster.server(1)), OLD);
+        switch(&mut cluster, 2, Next);
+        replace(&mut cluster, 3, Current);
+        switch(&mut cluster, 3, Next);
         finalize(cluster.server(3));
-        replace(&mut cluster, 1, Current);
+        replace(&mut cluster, 1, Next);
         cluster.kill9(1);
         assert_no_way_back(cluster.server_mut(1));
         wait_until_healthy(&cluster);
@@ -258,10 +230,18 @@ fn joining_replica_takes_the_version_of_the_cluster() {
         let member = format!("4={}", addresses.peer(4));
         let members = format!("{},{member}", addresses.members(1, false));
         let added = std::thread::spawn(move || {
-            Server::on(&data, &patient(&["--replica", "4", "--cluster", &members, "--recovery", mode]))
+            let options = patient(&["--replica", "4", "--cluster", &members, "--recovery", mode]);
+            Server::try_release_on(Next, &data, &options).unwrap()
         });
-        let add = || run(["replica", "add", &member, "--connect", &addresses.client(1)]);
+        let add = || run_release(Next, ["replica", "add", &member, "--connect", &addresses.client(1)]);
         wait_until("replica 4 to be added", || add().code == Some(0), || add().text);
-        assert_eq!(version(&added.join().unwrap()), 8);
+        assert_eq!(version(&added.join().unwrap()), NEW);
     }
+}
+
+#[test]
+fn new_cluster_starts_at_the_newest_version_of_its_release() {
+    let _watchdog = watchdog("new_cluster_starts_at_the_newest_version_of_its_release");
+    let cluster = Cluster::start_releases([Next; 3], SMALL);
+    assert_eq!(REPLICAS.map(|replica| version(cluster.server(replica))), [NEW; 3]);
 }

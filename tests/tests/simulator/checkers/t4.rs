@@ -1,7 +1,7 @@
 //! T4: every node has an anchor, however reaping is lost or repeated. Each replica must also have as many nodes and
 //! anchors as executing the log on a map gives, because the model has none.
 
-use crate::plan::MAX_VALUE_LEN;
+use crate::plan::{FIRST_VERSION, MAX_VALUE_LEN};
 use crate::world::World;
 use skink_engine::command::{Action, Context, Effect};
 use skink_engine::key::{KeyBuf, Space, ValueType};
@@ -23,7 +23,7 @@ pub struct Trees {
 
 /// Checks the end of a run.
 pub fn check(world: &World) -> Result<Trees, String> {
-    let (mut state, mut trees) = (MapState::at(world.plan.version), Trees::default());
+    let (mut state, mut trees) = (MapState::at(FIRST_VERSION), Trees::default());
     for step in world.reference.steps() {
         for (command, revision) in &step.writes {
             let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };

@@ -3,6 +3,7 @@
 use super::{OPTIONS, State, copy, files, load, newest_checkpoint, read_all};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use skink_tests::checksum::crc32;
 use skink_tests::server::verify;
 use skink_tests::{Server, Watchdog, binary};
 use std::fs::{self, Permissions};
@@ -43,13 +44,6 @@ fn assert_exits(data: &Path, code: i32, says: &[&str]) {
 /// The subdirectories of a data directory whose files change.
 const FOLDERS: [&str; 4] = ["checkpoints", "images", "log", "segments"];
 
-/// Computes zlib's CRC-32.
-fn crc32(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0, |crc: u32, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| if crc & 1 == 1 { crc >> 1 ^ 0xedb8_8320 } else { crc >> 1 })
-    })
-}
-
 #[test]
 fn directory_in_use_is_refused() {
     let _watchdog = Watchdog::minutes(5, "directory_in_use_is_refused");
@@ -71,21 +65,18 @@ fn newer_format_version_is_refused() {
     let (_folder, data, state) = original();
     // The server must not fall back to the older checkpoint.
     let manifest = newest_checkpoint(&data).join("MANIFEST");
-    for (path, reads) in [(manifest, "reads version 7"), (data.join("FORMAT"), "reads version 3")] {
+    for path in [manifest, data.join("FORMAT")] {
         let bytes = fs::read(&path).unwrap();
         let mut other = bytes.clone();
-        other[8] = 9;
+        // No build knows this version, not even as the next one.
+        other[8] = 11;
         let end = 16 + u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
         assert_eq!(crc32(&bytes[..end]).to_le_bytes(), bytes[end..end + 4], "the checksum follows the body");
         let crc = crc32(&other[..end]);
         other[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &other).unwrap();
-        let newer = "was written by a newer version of skink";
-        assert_exits(
-            &data,
-            2,
-            &[path.to_str().unwrap(), newer, "format version 9", reads, "the program that wrote it"],
-        );
+        let newer = "was written by a newer version of skink, at cluster version 11";
+        assert_exits(&data, 2, &[path.to_str().unwrap(), newer, "use that release"]);
         assert_eq!(fs::read(&path).unwrap(), other);
         fs::write(&path, bytes).unwrap();
     }

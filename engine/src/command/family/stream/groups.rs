@@ -6,7 +6,7 @@ use super::{Interval, Progress, SEEN_PRECISION_MS, StreamId};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::tree::Tree;
-use crate::command::{ClusterVersion, CommandError, Limit, Order, Walk};
+use crate::command::{CommandError, Limit, Order, Walk};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,21 +23,12 @@ struct State {
 }
 
 /// The value under a consumer's name.
-#[derive(Clone, Copy, PartialEq, Serialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct Consumer {
     number: u64,
     pub(super) seen_at_ms: u64,
     /// The time of its last [`Activity::Delivery`].
     pub(super) active_at_ms: Option<u64>,
-}
-
-impl Consumer {
-    /// A value that was written at cluster version 6 has one time, which stands for both.
-    fn decode(value: &[u8]) -> postcard::Result<Consumer> {
-        let ((number, seen_at_ms), rest) = postcard::take_from_bytes(value)?;
-        let active_at_ms = if rest.is_empty() { Some(seen_at_ms) } else { postcard::from_bytes(rest)? };
-        Ok(Consumer { number, seen_at_ms, active_at_ms })
-    }
 }
 
 /// Why a consumer is seen.
@@ -148,7 +139,7 @@ impl<'a> ConsumerGroup<'a> {
         let key = self.consumers().bytes(name);
         let Some(value) = self.stream.tree.get(cx, &key)? else { return Ok(None) };
         cx.spend(Limit::Work, value.len() as u64)?;
-        Consumer::decode(value).map(Some).map_err(|_| self.stream.tree.malformed().into())
+        postcard::from_bytes(value).map(Some).map_err(|_| self.stream.tree.malformed().into())
     }
 
     /// Notes that a consumer asks for entries, even if it gets none, and creates it if necessary.
@@ -164,7 +155,7 @@ impl<'a> ConsumerGroup<'a> {
     pub(super) fn refresh_consumer(&mut self, cx: &mut Evaluation<'_>, name: &[u8]) -> Evaluated<bool> {
         let Some(consumer) = self.consumer(cx, name)? else { return Ok(false) };
         let idle_ms = cx.context.now_ms.saturating_sub(consumer.seen_at_ms);
-        if idle_ms >= SEEN_PRECISION_MS && cx.version() >= ClusterVersion::V8 {
+        if idle_ms >= SEEN_PRECISION_MS {
             self.see_consumer(cx, name, Activity::Attempt)?;
         }
         Ok(true)

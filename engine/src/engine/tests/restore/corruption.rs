@@ -152,7 +152,7 @@ fn invalid_or_incompatible_backup_is_rejected() {
     let end = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..end]);
     bytes[end..].copy_from_slice(&crc.to_le_bytes());
-    assert!(put(&bytes).contains("it has format version 8, this program reads version 7"));
+    assert!(put(&bytes).contains("was written by skink 0.5.0 or older"));
     let mut other = manifest.clone();
     other.shape.hash_version += 1;
     assert!(put(&other.encode()).contains("and hash version 2"));

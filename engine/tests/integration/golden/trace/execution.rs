@@ -3,13 +3,13 @@
 
 use serde::{Deserialize, Serialize};
 use skink_engine::command::{
-    Access, ClusterVersion, Command, CommandError, Context, Entry, Footprint, Form, Item, Keys, Message, Reply,
-    Sequence, Versioned,
+    Access, Command, CommandError, Context, Entry, Footprint, Form, Item, Keys, Message, Reply, Sequence, Versioned,
 };
 use skink_engine::engine::{Engine, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::position::Revision;
 use skink_engine::testing::state::MapState;
+use skink_engine::version::ClusterVersion;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -59,7 +59,7 @@ pub struct Execution {
 }
 
 impl Execution {
-    pub fn new(version: ClusterVersion, first_revision: Revision) -> Execution {
+    pub fn new(first_revision: Revision) -> Execution {
         let folder = tempfile::tempdir().unwrap();
         let identity = Some(Identity { cluster: 1, seed: 2 });
         let options = EngineOptions {
@@ -67,7 +67,7 @@ impl Execution {
             log_file_len: 2 << 20,
             max_value_len: MAX_VALUE_LEN as u32,
             identity,
-            version: Some(version),
+            version: ClusterVersion::NEWEST,
             slots: None,
         };
         let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options).unwrap();
@@ -75,7 +75,7 @@ impl Execution {
         Execution {
             engine: Arc::new(engine),
             context,
-            mirror: MapState::at(version),
+            mirror: MapState::new(),
             events: BTreeSet::new(),
             _folder: folder,
         }

@@ -1,7 +1,8 @@
-//! Chooses the commands of a new golden trace. A trace stores its commands, so changes here affect no existing one.
+//! Chooses the commands of the golden trace. The trace stores its commands, so a change here takes effect only when it
+//! is recorded again.
 
-mod version_7;
-mod version_8;
+mod features;
+mod long_values;
 
 use super::execution::{Execution, History, MAX_VALUE_LEN, Step};
 use bytes::Bytes;
@@ -19,10 +20,9 @@ use skink_engine::command::family::stream::{
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
-    Action, ClusterVersion, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand,
-    HyperLogLogCommand, KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern,
-    Precondition, Put, PutMode, Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand,
-    Transaction,
+    Action, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand, HyperLogLogCommand,
+    KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern, Precondition, Put, PutMode,
+    Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
 };
 use skink_engine::engine::OrphanCursor;
 use skink_engine::key::{Space, ValueType};
@@ -43,19 +43,18 @@ const STREAM_MS: u64 = 10 * START_MS;
 const KEY: Bytes = Bytes::from_static(b"key");
 
 /// Executes commands with this engine, and returns them with their results.
-pub fn record(version: ClusterVersion) -> Vec<History> {
-    assert_eq!(version, ClusterVersion::NEWEST, "a trace comes from the release that defines its version");
+pub fn record() -> Vec<History> {
     let (mut runner, mut histories) = (TestRunner::deterministic(), Vec::new());
     let mut add = |name: &str, first_revision, scenario: &dyn Fn(&mut Recorder<'_>)| {
         let history = History { name: name.into(), first_revision, steps: Vec::new(), observations: Vec::new() };
-        let execution = Execution::new(version, first_revision);
+        let execution = Execution::new(first_revision);
         let mut recorder = Recorder { runner: &mut runner, execution, history, elapsed_ms: START_MS };
         scenario(&mut recorder);
         histories.push(recorder.history);
     };
     // The conditions that the strategies generate name low revisions.
     let (low, high) = (Revision::from_raw(1), Instance::new(1 << 20).unwrap().revision(0));
-    add("every variant", high, &|recorder| every_variant(recorder, version));
+    add("every variant", high, &every_variant);
     for number in 0..12 {
         add(&format!("small values {number}"), low, &|recorder| {
             recorder.set_notifications(if number % 3 == 0 { "" } else { "AnKE" });
@@ -77,24 +76,24 @@ pub fn record(version: ClusterVersion) -> Vec<History> {
     add("transactions and scripts", high, &transactions);
     add("limits", high, &limits);
     for number in 0..10 {
-        add(&format!("new commands {number}"), low, &version_7::new_commands);
+        add(&format!("random history {number}"), low, &features::random_history);
     }
-    add("deliveries", high, &version_7::deliveries);
-    add("large calls", high, &version_7::large_calls);
-    add("notification flags", high, &version_7::notification_flags);
-    add("replies of Redis 7.2", high, &version_7::replies);
-    add("consumers", high, &version_7::consumers);
-    add("approximate trims", high, &version_7::trims);
-    add("raised limits", high, &version_7::raised_limits);
-    add("rows", high, &version_7::rows);
-    add("ends and sizes", high, &version_7::ends_and_sizes);
-    add("chunked strings", high, &version_8::chunked_strings);
-    add("commands on chunked strings", low, &version_8::commands_on_chunked_strings);
-    add("long elements", high, &version_8::long_elements);
-    add("long keys", high, &version_8::long_keys);
-    add("portions", high, &version_8::portions);
-    add("polls", high, &version_8::polls);
-    add("splits", high, &version_8::splits);
+    add("deliveries", high, &features::deliveries);
+    add("large calls", high, &features::large_calls);
+    add("notification flags", high, &features::notification_flags);
+    add("replies of Redis 7.2", high, &features::replies);
+    add("consumers", high, &features::consumers);
+    add("approximate trims", high, &features::trims);
+    add("raised limits", high, &features::raised_limits);
+    add("rows", high, &features::rows);
+    add("ends and sizes", high, &features::ends_and_sizes);
+    add("chunked strings", high, &long_values::chunked_strings);
+    add("commands on chunked strings", low, &long_values::commands_on_chunked_strings);
+    add("long elements", high, &long_values::long_elements);
+    add("long keys", high, &long_values::long_keys);
+    add("portions", high, &long_values::portions);
+    add("polls", high, &long_values::polls);
+    add("splits", high, &long_values::splits);
     histories
 }
 
@@ -222,12 +221,12 @@ fn insert(value_type: ValueType, key: &Bytes, elements: impl Iterator<Item = Byt
 }
 
 /// Runs each sample of the encoding test on a key of each type.
-fn every_variant(recorder: &mut Recorder<'_>, version: ClusterVersion) {
+fn every_variant(recorder: &mut Recorder<'_>) {
     let key = Bytes::from("key");
     for value_type in ValueType::COLLECTIONS.into_iter().chain([ValueType::String]) {
         recorder.set_notifications("AnKE");
         let mut is_changed = true;
-        for sample in super::samples(version) {
+        for sample in super::samples() {
             if is_changed {
                 let elements = ["field", "member", "element", "pivot", "key", "from", "to"].map(Bytes::from);
                 recorder.run(delete(&key));

@@ -255,7 +255,7 @@ pub(crate) fn samples() -> Vec<Handoff> {
     let proxies = vec![ProxyPosition { proxy: 65_537, incarnation: 3, sequence: 300 }];
     let fast_forward = FastForward { instance, time_ms: 1 << 40, proxies, ordering: vec![2, 3] };
     let hashes = vec![u64::MAX, 300];
-    let settings = Settings::at(skink_engine::command::ClusterVersion::V7);
+    let settings = Settings::at(skink_engine::version::ClusterVersion::OLDEST);
     vec![
         Handoff::Ask { executed: earlier, at_least: instance, log_end: instance },
         Handoff::Pinned(CutOffer {

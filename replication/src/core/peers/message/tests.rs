@@ -19,45 +19,16 @@ use crate::types::header::{BatchId, Content, Header};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use proptest::prelude::*;
-use skink_engine::command::{Action, ClusterVersion, Settings, ShardChange, ShardState, SplitId, SplitStep};
+use skink_engine::command::{Action, Settings, ShardChange, ShardState, SplitId, SplitStep};
 use skink_engine::engine::Headroom;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Generation;
 use skink_engine::position::Instance;
+use skink_engine::version::ClusterVersion;
 use std::sync::Arc;
 
 /// Returns at least one sample of every kind and nested variant. The Paxos tests cover the kinds of [`Message`].
 fn samples() -> Vec<PeerMessage> {
-    let mut samples = samples_of_version_7();
-    samples.push(PeerMessage::Resources(Resources {
-        memory: MemoryBudget::new(1 << 30),
-        headroom: Headroom { writes: 1000, deletes: 2000 },
-        executed: Instance::new(70_000).unwrap(),
-        capacity: 3000,
-        admitted: 400,
-        refused: 5000,
-    }));
-    samples.push(run_by(Some(Owner { user: UserId(*b"0123456789abcdef"), is_admin: true })));
-    samples.push(PeerMessage::Clock { system_ms: 1 << 40, agreed_ms: Some(300) });
-    let [best, worst] = [1500, 2000].map(std::time::Duration::from_millis);
-    samples.push(PeerMessage::WalLatency(Some(WalLatency { best, worst })));
-    let (instance, segment, offset) = (Instance::new(70_000).unwrap(), 255, 1 << 33);
-    let part = Some(SegmentPart { generation: Generation(300), length: 1 << 34, offset, bytes: "part".into() });
-    let copies = [SegmentCopy::Ask { instance, segment, offset }, SegmentCopy::Answer { instance, segment, part }];
-    samples.extend(copies.map(PeerMessage::SegmentCopy));
-    let cancel = Action::ChangeShard(ShardChange { step: SplitStep::Cancel, split: SplitId(7), last_ended: None });
-    let cancelled = Settings::at(ClusterVersion::V8).after(&cancel).unwrap();
-    let settings = Settings { shard_state: ShardState::Retired(SplitId(300)), ..cancelled };
-    samples.push(Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings }).into());
-    samples
-}
-
-fn run_by(owner: Option<Owner>) -> PeerMessage {
-    let ballot = Ballot::new(300, ReplicaId::FIRST);
-    PeerMessage::Script(ScriptMessage::Run { id: 300, ballot, calls: vec!["call".into()], owner })
-}
-
-fn samples_of_version_7() -> Vec<PeerMessage> {
     let id = BatchId { proxy: 65_537, incarnation: 3, sequence: 300 };
     let at = Instance::new(70_000).unwrap();
     let header = Header { id, time_ms: 1, content: Content::CheckpointMarker };
@@ -120,10 +91,11 @@ fn samples_of_version_7() -> Vec<PeerMessage> {
     let mut outcomes =
         vec![Ok("reply".into()), Err(WriteError::Uncertain("why".into())), Err(Refusal::ShuttingDown.into())];
     outcomes.extend(refusals.map(|kind| Err(kind("why".into()).into())));
-    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner: None };
+    let owner = Owner { user: UserId(*b"0123456789abcdef"), is_admin: true };
+    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner };
     let ran = ScriptMessage::Ran { id: 300, outcomes };
     samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
-    let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(ClusterVersion::V7) };
+    let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) };
     let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
     let aborted =
         Refusal::ScriptAborted { script: Box::new(*b"0123456789abcdefghij"), reason: "why".into(), run_ms: 1500 };
@@ -134,6 +106,25 @@ fn samples_of_version_7() -> Vec<PeerMessage> {
         PeerMessage::Script(ScriptMessage::Withdraw { id: 300 }),
         PeerMessage::Busy,
     ]);
+    samples.push(PeerMessage::Resources(Resources {
+        memory: MemoryBudget::new(1 << 30),
+        headroom: Headroom { writes: 1000, deletes: 2000 },
+        executed: Instance::new(70_000).unwrap(),
+        capacity: 3000,
+        admitted: 400,
+        refused: 5000,
+    }));
+    samples.push(PeerMessage::Clock { system_ms: 1 << 40, agreed_ms: Some(300) });
+    let [best, worst] = [1500, 2000].map(std::time::Duration::from_millis);
+    samples.push(PeerMessage::WalLatency(Some(WalLatency { best, worst })));
+    let (instance, segment, offset) = (Instance::new(70_000).unwrap(), 255, 1 << 33);
+    let part = Some(SegmentPart { generation: Generation(300), length: 1 << 34, offset, bytes: "part".into() });
+    let copies = [SegmentCopy::Ask { instance, segment, offset }, SegmentCopy::Answer { instance, segment, part }];
+    samples.extend(copies.map(PeerMessage::SegmentCopy));
+    let cancel = Action::ChangeShard(ShardChange { step: SplitStep::Cancel, split: SplitId(7), last_ended: None });
+    let cancelled = Settings::at(ClusterVersion::NEWEST).after(&cancel).unwrap();
+    let settings = Settings { shard_state: ShardState::Retired(SplitId(300)), ..cancelled };
+    samples.push(Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings }).into());
     samples
 }
 
@@ -167,17 +158,7 @@ fn every_message_round_trips() {
 
 #[test]
 fn every_message_is_written_as_in_the_golden_file() {
-    check_golden("peer-messages-7.txt", WireVersion::new(7), &samples_of_version_7());
-    check_golden("peer-messages-8.txt", WireVersion::new(8), &samples());
-}
-
-#[test]
-fn calls_have_no_owner_at_version_7() {
-    let version = WireVersion::new(7);
-    assert_eq!(bytes_of(&run_by(Some(Owner::default())), version), bytes_of(&run_by(None), version));
-}
-
-fn check_golden(file: &str, version: WireVersion, samples: &[PeerMessage]) {
+    let (version, samples) = (WireVersion::NEWEST, samples());
     let encoded: Vec<_> = samples.iter().map(|message| (golden::name(message), bytes_of(message, version))).collect();
     // Check that the samples cover every kind.
     for kind in 0..=u8::MAX {
@@ -185,7 +166,7 @@ fn check_golden(file: &str, version: WireVersion, samples: &[PeerMessage]) {
         let is_known = !decoded.is_err_and(|error| error.to_string().contains("unknown kind"));
         assert_eq!(is_known, encoded.iter().any(|(_, bytes)| bytes[1] == kind), "kind {kind}");
     }
-    golden::check(file, &encoded);
+    golden::check("peer-messages.txt", &encoded);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use std::sync::Arc;
 impl Cluster {
     pub(super) fn new_machine(&mut self, own: ReplicaId, prepare: impl FnOnce(&Environment) -> Membership) {
         let (environment, disk, clock) = environment(u64::from(own.get()), 16 << 20);
+        let environment = Environment { supported_version: self.supported_version, ..environment };
         let membership = prepare(&environment);
         self.machines.insert(own, Machine { environment, disk, clock, membership, node: None, has_alarm: false });
         self.start(own.get());
@@ -39,8 +40,7 @@ impl Cluster {
         let shape = self.machines.values().find_map(format).map(|format| format.shape);
         let identity = shape.map(|Shape { cluster, seed, .. }| Identity { cluster, seed }).or(ENGINE.identity);
         let machine = self.machines.get_mut(&id(number)).unwrap();
-        let version = if machine.membership.is_founder { ENGINE.version } else { self.version_of_newcomers };
-        let of_engine = EngineOptions { identity, version, ..ENGINE };
+        let of_engine = EngineOptions { identity, ..ENGINE };
         let node = Engine::open_at_tail(machine.environment.clone(), Path::new("/data"), of_engine, Some(4))
             .and_then(|(engine, opened)| Node::start(Arc::new(engine), opened, &machine.membership, options));
         if !self.has_lost_power(id(number)) {

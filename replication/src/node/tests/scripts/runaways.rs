@@ -4,9 +4,7 @@ use super::{Outcomes, begin, begin_as, call, call_as, count, increment, interpre
 use crate::batch::round::{Ending, KILL_CALL, KILL_DENIED, KILLED, Owner, Round, UserId};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::CALL_WINDOW_BYTES;
-use crate::node::message::{PeerMessage, ScriptMessage};
 use crate::node::tests::cluster::Cluster;
-use crate::types::wire::WireVersion;
 use std::time::Duration;
 
 /// Ticks between the short limit and the timeout of [`patient`], and beyond both.
@@ -92,19 +90,6 @@ fn only_its_user_or_an_administrator_kills_a_call() {
         });
         wait(&mut cluster, &answer).remove(0).unwrap_err();
     }
-}
-
-#[test]
-fn kill_from_a_replica_that_names_no_user_ends_any_call() {
-    let (mut cluster, leader, follower) = three();
-    let (answer, round) = begin_as(&mut cluster, leader, OTHER, &["n"]);
-    let ballot = cluster.node(leader).core.paxos().promise();
-    let kill = ScriptMessage::Run { id: u64::MAX, ballot, calls: vec![KILL_CALL.into()], owner: None };
-    cluster.say(follower, leader, |_| PeerMessage::Script(kill).encode(WireVersion::NEWEST).0);
-    run_script(round, 1, || {
-        let error = wait(&mut cluster, &answer).remove(0).unwrap_err().to_string();
-        assert!(error.contains("Script killed"), "{error}");
-    });
 }
 
 #[test]

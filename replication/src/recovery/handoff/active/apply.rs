@@ -7,7 +7,7 @@ use crate::core::peers::message::handoff::{Chunk, Removals, Versions};
 use crate::parallelizer::work::PREFETCH_COUNT;
 use crate::paxos::ReplicaId;
 use rustc_hash::{FxHashMap, FxHashSet};
-use skink_engine::command::{Access, ClusterVersion, MAX_KEY_LEN, max_record_value_len};
+use skink_engine::command::{Access, MAX_KEY_LEN, max_record_value_len};
 use skink_engine::engine::{Engine, Version};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyBuf, KeyHash, SegmentId};
@@ -135,7 +135,7 @@ impl ActiveHandoff {
         versions: &Versions,
         is_expected: impl Fn(KeyHash) -> bool,
     ) -> Result<Option<FxHashMap<KeyHash, u64>>, Fault> {
-        let max_value_len = max_record_value_len(engine.format().shape.max_value_len as usize, ClusterVersion::NEWEST);
+        let max_value_len = max_record_value_len(engine.format().shape.max_value_len as usize);
         let mut received: FxHashMap<KeyHash, u64> = FxHashMap::default();
         let mut ahead = versions.iter().flatten();
         for (number, version) in versions.iter().enumerate() {

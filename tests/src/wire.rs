@@ -195,6 +195,11 @@ impl Wire {
     }
 }
 
+/// Returns whether `error` shows that the server has closed the connection. A timeout does not.
+pub fn is_disconnect(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+}
+
 /// Encodes a request as a RESP array.
 pub fn request(arguments: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();

@@ -3,7 +3,8 @@
 use super::{attack, noise};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use skink_tests::wire::{pipeline, request};
+use skink_tests::cluster::wait_until;
+use skink_tests::wire::{is_disconnect, pipeline, request};
 use skink_tests::{Server, Watchdog, Wire, seed};
 use std::io::Write;
 
@@ -75,29 +76,31 @@ fn endless_requests_are_cut_off() {
     let mut server = Server::start(&[]);
     let before = server.anonymous_memory();
     attack(&mut server, |server| {
-        let endless: [(&[u8], &[u8], usize); 3] = [
-            (b"", &[b'x'; 4096], 1 << 20),
-            // Endless arrays of small and of large arguments.
-            (b"*1048576\r\n", b"$1\r\nx\r\n", 64 << 20),
-            (b"*1048576\r\n", &[b"$60000\r\n".as_slice(), &[b'x'; 60_000], b"\r\n"].concat(), 128 << 20),
+        // The arguments must be long enough to exceed the request limit of 64 MiB before the array is complete.
+        let argument = |len: usize| format!("${len}\r\n{}\r\n", "x".repeat(len));
+        let endless = [
+            ("", "x".to_string(), "-ERR Protocol error: too big inline request"),
+            ("*1048576\r\n", argument(100), "-ERR Protocol error: too big request"),
+            ("*1048576\r\n", argument(60_000), "-ERR Protocol error: too big request"),
         ];
-        for (start, piece, max) in endless {
+        for (start, piece, error) in endless {
             let mut wire = server.wire();
-            wire.send(start);
+            wire.send(start.as_bytes());
             let mut sender = wire.stream().try_clone().unwrap();
-            let pieces = piece.repeat((64 << 10) / piece.len() + 1);
+            let pieces = piece.repeat((64 << 10) / piece.len() + 1).into_bytes();
             std::thread::scope(|scope| {
-                scope.spawn(move || {
-                    // The server may close the connection before everything is sent.
-                    (0..max / pieces.len()).take_while(|_| sender.write_all(&pieces).is_ok()).count();
-                    let _ = sender.shutdown(std::net::Shutdown::Write);
-                });
-                let rest = wire.rest();
-                let shown = &rest[..rest.len().min(200)];
-                assert!(rest.is_empty() || rest.starts_with(b"-ERR "), "{}", shown.escape_ascii());
+                // The server may close the connection before everything is sent. The client never closes it.
+                scope.spawn(move || (0..(96 << 20) / pieces.len()).try_for_each(|_| sender.write_all(&pieces)).is_ok());
+                // The server sends the error before any reset, and Linux keeps received bytes readable after one.
+                let reply = wire.words();
+                assert!(reply.starts_with(error), "{reply:.200}");
+                assert_eq!(wire.rest(), b"");
             });
             let memory = server.anonymous_memory();
             assert!(memory < before + (400 << 20), "{} MiB", memory >> 20);
+            // The server discards further input for a while, and then closes its socket.
+            let is_closed = || wire.stream().write_all(b"x").is_err_and(|error| is_disconnect(&error));
+            wait_until("the server to stop reading", is_closed, || server.log());
         }
     });
 }

@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::small_disk::SmallDisk;
+use skink_tests::wire::is_disconnect;
 use skink_tests::{Cluster, Watchdog, seed};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -193,7 +194,7 @@ fn full_replica_sends_sentinel_clients_elsewhere() {
     let wire = std::cell::RefCell::new(wire);
     let is_closed = || {
         let wire = &mut *wire.borrow_mut();
-        wire.try_send(&request).and_then(|()| wire.try_reply()).is_err()
+        wire.try_send(&request).and_then(|()| wire.try_reply()).is_err_and(|error| is_disconnect(&error))
     };
     wait_until("the connection to be closed", is_closed, || cluster.server(FULL).log());
     assert!(cluster.info(FULL, "replica_state").is_some(), "the replica must still answer administrators");

@@ -8,7 +8,6 @@ use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog, Wire, seed};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Clients per replica.
 const CLIENTS: usize = 4;
@@ -150,8 +149,8 @@ fn parallel_execution_preserves_write_order() {
     let _watchdog = Watchdog::minutes(5, name);
     let options = options(&["--workers", "4"]);
     let cluster = Cluster::start_each([&options, &options, &options]);
-    let is_over = AtomicBool::new(false);
-    // Parses the number at the start of a value.
+    let writes: u64 = 199;
+    // Parses the number at the start of a value. A missing key or an error counts as 0.
     let number = |reply: &[u8]| -> u64 {
         let line = reply.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
         let text: Vec<u8> = line.iter().copied().take_while(u8::is_ascii_digit).collect();
@@ -160,24 +159,26 @@ fn parallel_execution_preserves_write_order() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut wire = cluster.wire(1);
-            for number in 1..200 {
+            for number in 1..=writes {
                 let long = format!("{number} {}", "v".repeat(LONG));
                 wire.send(&request(&[b"SET", b"first", long.as_bytes()]));
                 wire.send(&request(&[b"SET", b"last", number.to_string().as_bytes()]));
                 (0..2).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
             }
-            is_over.store(true, Ordering::Relaxed);
         });
         scope.spawn(|| write_long_values(&cluster.addresses().client(2), 0));
         for stale in ["OFF", "ON"] {
-            let (is_over, mut wire) = (&is_over, cluster.wire(3));
+            let mut wire = cluster.wire(3);
             scope.spawn(move || {
                 assert_eq!(wire.call(&[b"CLIENT", b"STALE-READS", stale.as_bytes()]), b"+OK\r\n");
-                while !is_over.load(Ordering::Relaxed) {
+                // Read until the last write is visible, so that a reader that gets no values cannot pass.
+                let mut newest = 0;
+                while newest < writes {
                     let gets = [request(&[b"GET", b"last"]), request(&[b"GET", b"first"])].concat();
                     wire.send(&gets.repeat(5));
                     let seen: Vec<u64> = (0..10).map(|_| number(&wire.reply())).collect();
                     assert!(seen.chunks(2).all(<[u64]>::is_sorted), "stale reads {stale}: {seen:?}");
+                    newest = seen[0];
                 }
             });
         }

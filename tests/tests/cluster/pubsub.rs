@@ -2,7 +2,7 @@
 
 use crate::SMALL;
 use skink_tests::cluster::{others, wait_until};
-use skink_tests::wire::request;
+use skink_tests::wire::{is_disconnect, request};
 use skink_tests::{Cluster, Watchdog, Wire};
 use std::time::Duration;
 
@@ -84,8 +84,9 @@ fn subscriptions_are_counted_everywhere_and_outlive_the_leader() {
     subscribers[old - 1] = subscriber(&cluster, old);
     cluster.wire(new).exchange("PUBLISH c next", ":1");
     // The restarted replica may still skip this message, but not silently.
-    if let Ok(reply) = subscribers[old - 1].try_reply() {
-        assert!(reply.ends_with(b"next\r\n"));
+    match subscribers[old - 1].try_reply() {
+        Ok(reply) => assert!(reply.ends_with(b"next\r\n"), "{}", reply.escape_ascii()),
+        Err(error) => assert!(is_disconnect(&error), "neither the message nor a disconnect: {error}"),
     }
     subscribers[new - 1].exchange("", "*3 message c next");
 }
@@ -149,12 +150,16 @@ fn subscription_after_a_restart_or_a_long_pause_gets_no_old_messages() {
             wire.exchange("SUBSCRIBE c", "");
             wire
         };
-        let mut wires: Vec<Wire> = (0..50).map(subscribe).collect();
-        // The replica may refuse or disconnect a subscriber while it catches up.
-        wires.retain_mut(|wire| wire.try_reply().is_ok_and(|reply| reply.starts_with(b"*3")));
-        publisher.insist_on("PUBLISH c new");
-        for message in wires.iter_mut().flat_map(Wire::try_reply) {
-            assert!(message.ends_with(b"new\r\n"), "paused: {is_paused}, {}", message.escape_ascii());
+        // The replica may refuse or disconnect subscribers while it catches up, so repeat until one gets a message.
+        let mut has_message = false;
+        while !has_message {
+            let mut wires: Vec<Wire> = (0..50).map(subscribe).collect();
+            wires.retain_mut(|wire| wire.try_reply().is_ok_and(|reply| reply.starts_with(b"*3")));
+            publisher.insist_on("PUBLISH c new");
+            for message in wires.iter_mut().flat_map(Wire::try_reply) {
+                assert!(message.ends_with(b"new\r\n"), "paused: {is_paused}, {}", message.escape_ascii());
+                has_message = true;
+            }
         }
     }
 }

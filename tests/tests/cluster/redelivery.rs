@@ -51,7 +51,13 @@ fn undelivered_jobs_return_and_are_reported() {
     server.wait_for_info("deliveries_dropped", |count| count == 1);
     let history = || String::from_utf8(server.wire().call(&[b"STATEMENT", b"SHOW HISTORY"])).unwrap();
     wait_until("the events", || history().contains("returned to") && history().contains("dropped because"), history);
-    assert!(!run(["export", "--connect", server.address()]).text.contains("warning"));
+    let exported = run(["export", "--connect", server.address()]);
+    assert!(
+        exported.code == Some(0) && !exported.text.contains("warning"),
+        "{:?}: {:.500}",
+        exported.code,
+        exported.text
+    );
     server.stop();
     server.assert_verifies();
 }

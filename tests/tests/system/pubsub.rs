@@ -72,7 +72,8 @@ fn subscribers_are_listed_and_end_by_kill_or_stop_but_not_by_idling() {
     subscriber.exchange("SUBSCRIBE a b; PSUBSCRIBE a; SSUBSCRIBE a b c", "*3; *3; *3; *3; *3; *3");
     let list = idle.say("CLIENT LIST TYPE pubsub");
     assert!(list.contains(" flags=P db=0 sub=2 psub=1 ssub=3 ") && !list.contains("flags=N"), "{list}");
-    assert!(!idle.say("CLIENT LIST TYPE normal").contains("flags=P"));
+    let list = idle.say("CLIENT LIST TYPE normal");
+    assert!(list.contains("flags=N") && !list.contains("flags=P"), "{list}");
     assert_eq!(["pubsub_channels", "pubsub_patterns", "pubsubshard_channels"].map(|it| server.info(it)), [2, 1, 3]);
     idle.exchange("CONFIG SET timeout 2", "+OK");
     assert_eq!(idle.rest(), b"");

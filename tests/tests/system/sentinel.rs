@@ -66,7 +66,8 @@ fn names_the_advertised_address_in_both_protocols() {
         let info = wire.say("INFO");
         assert!(info.contains("redis_mode:sentinel"), "{info}");
         assert!(info.contains("master0:name=orders,status=ok,address=[fd00::1]:7000,slaves=0,sentinels=1"), "{info}");
-        assert!(!wire.say("INFO sentinel").contains("redis_mode"));
+        let section = wire.say("INFO sentinel");
+        assert!(section.contains("master0:") && !section.contains("redis_mode"), "{section}");
         check(&mut wire, &[("QUIT", "+OK")]);
         assert_eq!(wire.rest(), b"");
     }
@@ -200,7 +201,8 @@ fn open_sentinel_accepts_plain_text_but_checks_no_password_in_it() {
     let (server, address, _passwords) = start_open(&["--tls-cert", &certificate, "--tls-client-ca", &ca]);
     let mut wire = Wire::connect(&address);
     wire.exchange("SENTINEL masters; AUTH the-password-of-tests", "*1; +OK");
-    assert!(!wire.say("INFO").contains("connected_clients"));
+    let info = wire.say("INFO");
+    assert!(info.contains("redis_mode:sentinel") && !info.contains("connected_clients"), "{info}");
     server.wire().exchange("PING", "-ERR this server requires TLS");
 }
 

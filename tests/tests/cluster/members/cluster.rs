@@ -205,9 +205,14 @@ impl Cluster {
             rows.into_iter().map(|row| (row[0].clone(), row[3].clone(), row[5].clone())).collect()
         };
         let first = replicas[0];
-        self.until("all have executed the same", |_| replicas.iter().all(|it| executed(*it) == executed(first)));
+        // A replica that fails to answer has no rows, which must not count as agreement.
+        let is_level = |replica: &usize| executed(*replica).is_some_and(|own| Some(own) == executed(first));
+        self.until("all have executed the same", |_| replicas.iter().all(is_level));
         assert_eq!(self.server(first).wire().say("CHECKPOINT"), "+OK\\r\\n");
-        self.until("all states are equal", |_| replicas.iter().all(|it| states(*it) == states(first)));
+        self.until("all states are equal", |_| {
+            let expected = states(first);
+            !expected.is_empty() && replicas.iter().all(|it| states(*it) == expected)
+        });
     }
 
     /// Checks that a replica has all of `keys`, each with its own name as its value.

@@ -87,7 +87,8 @@ fn unauthenticated_sockets_cannot_lock_out_an_administrator() {
         let _sockets = flood(server.address(), opening);
         assert_eq!(authenticated(server.address()).say("CHECKPOINT"), "+OK\\r\\n");
     }
-    assert!(!earlier.say("INFO stats").contains("evicted_clients:0"));
+    let stats = earlier.say("INFO stats");
+    assert!(stats.contains("evicted_clients:") && !stats.contains("evicted_clients:0"), "{stats}");
     // The metrics port also evicts its oldest socket.
     wait_until("the metrics address", || monitoring::metrics_address(&server.log()).is_some(), || server.log());
     let address = monitoring::metrics_address(&server.log()).unwrap();

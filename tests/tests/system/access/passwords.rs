@@ -76,7 +76,7 @@ fn auth_and_commands_can_share_pipeline() {
     let mut unauthenticated = server.wire();
     let _ = unauthenticated.try_send(&set);
     assert!(unauthenticated.reply().starts_with(b"-ERR Protocol error"));
-    assert!(unauthenticated.try_reply().is_err());
+    assert_eq!(unauthenticated.rest(), b"");
 }
 
 #[test]

@@ -185,6 +185,7 @@ fn unauthenticated_connections_time_out() {
     let _watchdog = Watchdog::minutes(2, "unauthenticated_connections_time_out");
     let (server, _folder) = start();
     let (mut silent, mut resetting) = (server.wire(), server.wire());
+    resetting.exchange("RESET", "+RESET");
     while resetting.try_send(&request(&[b"RESET"])).and_then(|()| resetting.try_reply()).is_ok() {
         std::thread::sleep(std::time::Duration::from_millis(500));
     }

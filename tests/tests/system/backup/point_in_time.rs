@@ -311,7 +311,8 @@ fn ranges_and_errors_name_only_real_points() {
     let folder = tempfile::tempdir().unwrap();
     let (server, mut state) = (start(folder.path()), State::new());
     server.wait_for_info("archive_bases", |bases| bases == 1);
-    assert!(!run(["status", "--connect", server.address()]).text.contains("1970"));
+    let status = run(["status", "--connect", server.address()]).text;
+    assert!(status.contains("serving") && !status.contains("1970"), "{status}");
     rounds(&server, &mut state, &["a"]);
     let backup = backup(&server, folder.path(), "backup");
     assert_refused(&backup, "--before", 1, "that point is before");

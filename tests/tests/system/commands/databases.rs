@@ -95,6 +95,7 @@ fn statements_and_cursors_use_the_selected_database() {
     ] {
         let reply = send(&mut one, &[b"STATEMENT", text.as_bytes()]);
         assert!(!reply.contains('-') && !reply.contains("zero"), "{text}: {reply}");
+        assert!(!text.starts_with("READ") || reply.contains("four"), "{text}: {reply}");
     }
     assert_eq!(send(&mut one, &[b"STATEMENT", b"CURSOR", b"READ WHERE KEY > ''"]), "+OK");
     check(

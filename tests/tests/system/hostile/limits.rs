@@ -141,4 +141,5 @@ fn concurrent_backups_cannot_exhaust_descriptors() {
         running += i32::from(line.contains("backup started")) - i32::from(line.contains("backup finished"));
         assert!(running <= 4, "{running} backups ran at a time");
     }
+    assert_eq!(running, 0, "the log must show the start of every backup");
 }

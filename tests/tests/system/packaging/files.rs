@@ -62,6 +62,7 @@ fn alert_rules_use_only_exported_metrics() {
         let is_sample = |line: &str| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{']));
         assert!(metrics.lines().any(is_sample), "{name} is not exported:\n{metrics}");
     }
+    assert!(metrics.contains("\nskink_alarm{name=\""), "no alarm is exported:\n{metrics}");
     for alarm in metrics.lines().filter_map(|line| line.strip_prefix("skink_alarm{name=\"")?.split('"').next()) {
         assert!(rules.contains(&format!("skink_alarm{{name=\"{alarm}\"}}")), "no rule for the alarm {alarm}");
     }

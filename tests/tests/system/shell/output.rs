@@ -47,6 +47,8 @@ fn help_fits_100_columns() {
     let mut commands = vec![String::new()];
     while let Some(command) = commands.pop() {
         let [short, long] = ["-h", "--help"].map(|flag| run(command.split_whitespace().chain([flag])).text);
+        assert!(short.contains("Options:") && long.contains("Options:"), "skink{command}: {short}{long}");
+        assert!(!command.is_empty() || short.contains("\nCommands:\n  "), "{short}");
         for line in short.lines().chain(long.lines()) {
             assert!(line.chars().count() <= 100, "skink{command}: {line}");
         }

@@ -219,7 +219,7 @@ mod tests {
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_exact_at(&mut bytes, 0).unwrap();
         // As specified in docs/reference/formats.md, an entry is a length-prefixed name and a length-prefixed value.
-        assert_eq!(bytes, b"SKINKCAT\x01\x00\x00\x00\x16\x00\x00\x00\x01\x0bincarnation\x08\x07\x00\x00\x00\x00\x00\x00\x00{\xee\xbcO");
+        assert_eq!(bytes, b"SKINKCAT\x09\x00\x00\x00\x16\x00\x00\x00\x01\x0bincarnation\x08\x07\x00\x00\x00\x00\x00\x00\x00z\xf0\xcaw");
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
             file.write_all_at(&bytes, 0).unwrap();

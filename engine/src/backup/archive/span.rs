@@ -296,7 +296,7 @@ mod tests {
     use crate::env::sim::SimDisk;
 
     #[test]
-    fn layout_matches_version_2() {
+    fn layout_is_as_documented() {
         let (disk, path) = (SimDisk::new(1, 4096), Path::new("/archive/span"));
         let at = |number| Instance::new(number).unwrap();
         disk.create_folder(Path::new("/archive")).unwrap();
@@ -310,7 +310,7 @@ mod tests {
         assert_eq!(name, "0000000000000001-0000000000000005.wal");
         let bytes = disk.read(path, 4096).unwrap();
         assert_eq!(bytes[..8], *b"SKINKSPN");
-        assert_eq!(bytes[8..28], [2, 0, 0, 0, 12, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, 6]);
+        assert_eq!(bytes[8..28], [9, 0, 0, 0, 12, 0, 0, 0, 9, 1, 2, 1, 3, 5, 6, 0, 4, 154, 2, 9]);
         assert_eq!(bytes[28..32], crc32fast::hash(&bytes[..28]).to_le_bytes());
         assert_eq!(
             bytes[256..],

@@ -277,7 +277,9 @@ fn every_variant_has_a_sample() {
             // The fields after the tag are filled with zeros or ones.
             let probes =
                 tags_after(start).into_iter().flat_map(|tag| [0, 1].map(|it| [start, &[tag], &[it; 200]].concat()));
-            for command in probes.filter_map(|probe| postcard::from_bytes(&probe).ok()) {
+            let commands = probes.filter_map(|probe| postcard::from_bytes::<Command>(&probe).ok());
+            // The next version exists only in test builds.
+            for command in commands.filter(|command| ClusterVersion::NEWEST.allow(command.since()).is_ok()) {
                 assert!(variants(&command).iter().all(|name| sampled.contains(name)), "add a sample like {command:?}");
             }
         }

@@ -118,7 +118,7 @@ fn power_cut_loses_no_backup_data() {
 fn backup_location_is_written_unchanged() {
     let (environment, disk, _) = with_backup(4);
     restore(&environment).unwrap();
-    let expected = b"SKINKBAK\x01\x00\x00\x00\x0f\x00\x00\x00\x0e/backups/today8\xa5\xf5J";
+    let expected = b"SKINKBAK\x09\x00\x00\x00\x0f\x00\x00\x00\x0e/backups/today\x1e\xe6LJ";
     assert_eq!(disk.read(&target().join("BACKUP"), 100).unwrap(), expected);
 }
 

@@ -55,6 +55,10 @@ bench NAME *ARGUMENTS:
     cargo build --profile dist -p skink-shell -p skink-benches
     target/dist/skink-bench {{NAME}} {{ARGUMENTS}}
 
+# Count instructions per request and check their limits, for example: just instructions ZADD. Requires Valgrind.
+instructions *ARGUMENTS:
+    .ci/stages/instructions {{ARGUMENTS}}
+
 # Check the licenses and sources of dependencies against deny.toml. Requires cargo-deny.
 deny:
     cargo deny check licenses bans sources

@@ -1,0 +1,115 @@
+"""Counts one workload on a new server. benches/README.md explains the method."""
+
+import shutil
+import tempfile
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from callgrind import MeasurementError, Profile
+from resp import Client, ReplyError
+from workloads import CONNECTIONS, WORKLOADS
+
+MEMORY_FILE_SYSTEM = Path("/dev/shm")
+MIN_FREE_BYTES = 1 << 30
+# The virtual time that a server gets for the work that it defers at startup, and the steps in which that passes.
+STARTUP_MS = 1000
+STARTUP_STEP_MS = 100
+# The virtual time that passes whenever a server owes a reply and has nothing to do but wait for a timer.
+TIMER_STEP_MS = 10
+
+
+@dataclass(frozen=True)
+class Count:
+    """The cost per request of a workload."""
+
+    instructions: float
+    atomics: float
+    requests: int
+    profile: Profile
+
+
+def data_location():
+    """Returns a folder in memory, or None. The speed of a disk would decide how many requests share a sync."""
+    has_room = MEMORY_FILE_SYSTEM.is_dir() and shutil.disk_usage(MEMORY_FILE_SYSTEM).free >= MIN_FREE_BYTES
+    return MEMORY_FILE_SYSTEM if has_room else None
+
+
+def wait_for_startup(server, process):
+    """Returns the port of the server."""
+
+    def pass_time():
+        process.wait_until_idle()
+        server.advance_clock(STARTUP_STEP_MS)
+
+    def port():
+        pass_time()
+        return server.port_when_ready(process.log())
+
+    port = process.wait_until("the server to start", port)
+    for _ in range(STARTUP_MS // STARTUP_STEP_MS):
+        pass_time()
+    return port
+
+
+def connect(server, process, port):
+    def on_silence(has_input):
+        # In this order, because the server may reply and then become idle.
+        if process.is_idle() and not has_input():
+            server.advance_clock(TIMER_STEP_MS)
+
+    return Client(port, on_silence)
+
+
+def send(plan, process, clients):
+    """Sends each step to a stopped server, so that its batches do not depend on the speed of the clients."""
+    for step in plan.steps:
+        process.wait_until_idle()
+        with process.stopped():
+            for client, requests in zip(clients, step):
+                client.send(requests)
+        for client, requests in zip(clients, step):
+            for _ in requests:
+                client.receive()
+
+
+def count(workload, server, process, clients):
+    client = clients[0]
+    for each in clients:
+        each.call("PING")
+    # The first write and the first checkpoint set up what later ones reuse.
+    client.call("SET", "ready", 1)
+    server.checkpoint(client)
+    client.call("FLUSHALL")
+    server.checkpoint(client)
+    if workload.reads_from:
+        send(WORKLOADS[workload.reads_from].prepare(client), process, clients)
+        server.checkpoint(client)
+    plan = workload.prepare(client)
+
+    process.wait_until_idle()
+    process.start_counting()
+    send(plan, process, clients)
+    if not workload.reads_from:
+        # Otherwise a server could lower its count by deferring work.
+        process.wait_until_idle()
+        server.checkpoint(client)
+    process.wait_until_idle()
+    profile = process.take_profile()
+
+    if not plan.is_outcome_correct(client):
+        raise MeasurementError("the server does not have the data that the workload wrote")
+    instructions, atomics = profile.totals()
+    return Count(instructions / plan.requests, atomics / plan.requests, plan.requests, profile)
+
+
+def measure(server, name):
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="skink-instructions.", dir=data_location()))
+        process = stack.enter_context(server.start(Path(folder)))
+        try:
+            port = wait_for_startup(server, process)
+            clients = [stack.enter_context(closing(connect(server, process, port))) for _ in range(CONNECTIONS)]
+            return count(WORKLOADS[name], server, process, clients)
+        except (MeasurementError, OSError, ReplyError) as error:
+            raise MeasurementError(f"{name} on {server.name}: {error}\nThe server's log:\n{process.log()}") from None

@@ -1,0 +1,151 @@
+"""The requests whose instructions are counted. Changing any of them invalidates limits.toml."""
+
+import random
+import struct
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from resp import Client, encode
+
+CONNECTIONS = 32
+JOBS_PER_STEP = 16
+JOBS = 960
+
+# The encoded requests that arrive together, for each connection.
+Step = list[list[bytes]]
+
+
+@dataclass(frozen=True)
+class Plan:
+    steps: list[Step]
+    # What the totals are divided by. A job is one request, although it takes two calls.
+    requests: int
+    # Checks the data afterwards, so that a server cannot save instructions by skipping the work.
+    is_outcome_correct: Callable[[Client], bool]
+
+
+@dataclass(frozen=True)
+class Workload:
+    # Prepares an empty server through the client, and returns the requests to count.
+    prepare: Callable[[Client], Plan]
+    # The workload that writes the keys that this one reads.
+    reads_from: str | None = None
+
+
+def commands(make_command, is_outcome_correct, pipeline=16, steps=60):
+    """Returns the `prepare` function for one kind of command. Every workload draws the same random numbers."""
+
+    def prepare(_client):
+        numbers = random.Random(1)
+
+        def number():
+            return b"%012d" % numbers.randrange(10**9)
+
+        def step():
+            return [[encode(*make_command(number)) for _ in range(pipeline)] for _ in range(CONNECTIONS)]
+
+        return Plan([step() for _ in range(steps)], steps * CONNECTIONS * pipeline, is_outcome_correct)
+
+    return prepare
+
+
+def set_key(number):
+    return "SET", b"k:" + number(), "value"
+
+
+def get_key(number):
+    return "GET", b"k:" + number()
+
+
+def push_element(number):
+    return "LPUSH", "l", b"e:" + number()
+
+
+def set_field(number):
+    return "HSET", "h", b"e:" + number(), "value"
+
+
+def add_member(number):
+    return "ZADD", "z", number(), b"e:" + number()
+
+
+def has_first_key(client):
+    return client.call("GET", b"k:%012d" % random.Random(1).randrange(10**9)) == b"value"
+
+
+def is_filled(*length_command):
+    # A few of the 30,720 random elements may be equal.
+    return lambda client: client.call(*length_command) > 30_700
+
+
+def load_script(client, file_name, unused_functions):
+    """Loads a script and returns its digest. Like a library's scripts, it defines functions that it never calls."""
+    source = "local call = redis.call\n"
+    for index in range(unused_functions):
+        source += f"local function f{index}(key) return call('EXISTS', key .. '{index}') end\n"
+    return client.call("SCRIPT", "LOAD", source + Path(__file__).with_name(file_name).read_text())
+
+
+def message_pack(value):
+    """Encodes None, numbers, strings of up to 255 bytes, and lists and maps of up to 15 items."""
+    match value:
+        case None:
+            return b"\xc0"
+        case dict():
+            items = (message_pack(key) + message_pack(item) for key, item in value.items())
+            return bytes([0x80 + len(value)]) + b"".join(items)
+        case list():
+            return bytes([0x90 + len(value)]) + b"".join(map(message_pack, value))
+        case str():
+            return bytes([0xD9, len(value)]) + value.encode()
+        case _:
+            return b"\xcb" + struct.pack(">d", value)
+
+
+def prepare_jobs(client):
+    """One connection adds and finishes jobs. A job is two scripts, with 31 commands in all."""
+    prefix, start_ms = "bull:jobs-12345:", 1_800_000_000_000
+    keys = [prefix + name for name in "wait meta id events marker active completed stalled delayed a b c d e".split()]
+    add_script = load_script(client, "add_job.lua", unused_functions=25)
+    finish_script = load_script(client, "finish_job.lua", unused_functions=36)
+    worker_options = {
+        "token": "6f1c2a9e-55b7-4d0c-9a34-7be0c1d2e3f4:1",
+        "keepJobs": {"count": -1},
+        "lockDuration": 600_000,
+        "attempts": 0,
+        "maxMetricsSize": "",
+        "fpof": 0,
+        "cpof": 0,
+        "idof": 0,
+    }
+
+    def add(number):
+        job = message_pack([prefix, "job", start_ms + number, None, None, None, None, None])
+        return "EVALSHA", add_script, 9, *keys[:9], job, '{"number":%d}' % number, message_pack({"attempts": 0})
+
+    def finish(number):
+        arguments = number, start_ms + number, prefix, message_pack(worker_options), number
+        return "EVALSHA", finish_script, len(keys), *keys, *arguments
+
+    def step(first):
+        return [[encode(*call(number)) for number in range(first, first + JOBS_PER_STEP) for call in (add, finish)]]
+
+    client.call("HSET", prefix + "meta", "events", 1000, "version", "6")
+    # Start with 16 waiting and 32 active jobs. There is no job 0, so finishing it only takes the next one.
+    for command in [add(0)] * 48 + [finish(0)] * 32:
+        client.call(*command)
+    steps = [step(first) for first in range(1, JOBS + 1, JOBS_PER_STEP)]
+    return Plan(steps, JOBS, lambda client: client.call("ZCARD", prefix + "completed") == JOBS)
+
+
+WORKLOADS = {
+    "SET": Workload(commands(set_key, has_first_key)),
+    "GET": Workload(commands(get_key, has_first_key), reads_from="SET"),
+    "SET-alone": Workload(commands(set_key, has_first_key, pipeline=1, steps=120)),
+    "GET-alone": Workload(commands(get_key, has_first_key, pipeline=1, steps=120), reads_from="SET-alone"),
+    "LPUSH": Workload(commands(push_element, is_filled("LLEN", "l"))),
+    "HSET": Workload(commands(set_field, is_filled("HLEN", "h"))),
+    "ZADD": Workload(commands(add_member, is_filled("ZCARD", "z"))),
+    "job": Workload(prepare_jobs),
+}

@@ -1,6 +1,8 @@
 //! Hand-off: a recovering replica receives the state from a donor.
 
 use super::cluster::{Cluster, id};
+use crate::core::peers::message::PeerMessage;
+use crate::core::peers::message::handoff::Handoff;
 use crate::node::{ReadSet, ReadyReads};
 use crate::recovery::HandoffReport;
 use crate::recovery::RecoveryMode;
@@ -202,6 +204,8 @@ fn independent_new_commands_execute_during_handoff() {
     slow(&mut cluster);
     (1..=3).for_each(|number| cluster.node(number).core.cx.options.checkpoint_log_bytes = u64::MAX);
     cluster.until("the hand-off has begun", |cluster| cluster.node(3).handoff().is_some_and(|it| it.versions > 0));
+    // Hold back the rest of the state, so that few of the appended keys have arrived.
+    cluster.loses = Some(|message| matches!(message, PeerMessage::Handoff(Handoff::PullRange { .. })));
     // Some writes follow an append that is waiting for the old value, in the same batch or a later one.
     let mut answers: Vec<_> = (400..440).map(|number| cluster.execute(1, append(&format!("busy/{number}")))).collect();
     answers.extend(busy(460).iter().skip(400).chain(&busy(60)).map(|key| cluster.write(1, key)));
@@ -214,6 +218,7 @@ fn independent_new_commands_execute_during_handoff() {
     assert!((80..=90).contains(&ahead), "{ahead} were executed ahead");
     assert!(node.recovery.speedy.dependency_log().is_executed(node.core.execution.delivered()), "the last one is");
     assert_eq!(report(&mut cluster, 3).pulled_keys, 0, "no key comes ahead of its segment for it");
+    cluster.loses = None;
     cluster.check_equal(&[1, 2, 3]);
     assert!(report(&mut cluster, 3).is_done);
 }

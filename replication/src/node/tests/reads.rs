@@ -253,8 +253,8 @@ fn read_callback_provides_suitable_view() {
     let wide = several(&mut cluster);
     assert!(matches!(view(&mut cluster, wide.clone()), ReadView::Now));
     let single = cluster.touches("quiet");
-    assert!(matches!(view(&mut cluster, single), ReadView::Later));
     cluster.check_equal(&[1, 2, 3]);
+    assert!(matches!(view(&mut cluster, single), ReadView::Later));
     let held = view(&mut cluster, wide);
     assert!(matches!(held, ReadView::Held(_)));
     // Out-of-order execution pauses while a view is held, and resumes afterwards.

@@ -10,9 +10,9 @@ check:
 test:
     cargo quick-test
 
-# Run the whole second tier. It needs root, and installs the programs that the tests use.
+# Run both test tiers, and fresh seeds. It needs root, and installs the programs that the tests use.
 test-all:
-    .ci/run tests libraries checkers
+    .ci/run quick tests libraries fresh-seeds
 
 # Regenerate the golden files, the golden trace and docs/reference/commands.md, after a deliberate change.
 golden:
@@ -69,7 +69,7 @@ release:
     rm -rf target/artifacts
     shell/packaging/build-release target/dist/skink target/artifacts
 
-# Run what CI runs, or only some of its stages: quick, tests, libraries, lint.
+# Run what CI runs, or only some of its stages: quick, tests, libraries, instructions, lint.
 ci *STAGES:
     .ci/run {{STAGES}}
 

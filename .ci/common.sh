@@ -24,9 +24,10 @@ from_conda() {
 
 # The tests that run real client libraries and frameworks, as a nextest filter.
 library_tests='package(=skink-tests) & (test(/^applications::|libraries::/) + test(redis_py) + test(bullmq))'
-# The searches for seeds that expose disabled rules and injected bugs, which take minutes.
-checker_tests='test(=disabling_any_rule_causes_a_failure) + test(=disabled_rules_are_detected)'
-checker_tests+=' + test(=disk_loss_during_partition_requires_void_promise) + test(=injected_bugs_are_detected)'
+
+# Cargo's options for the first tier, as in the alias `quick-test` of .cargo/config.toml.
+first_tier=(--workspace --exclude skink-benches --release --config .cargo/checked.toml)
+first_tier+=(--no-default-features --features quick-test)
 
 # Cargo's options for the second tier. Like the `dev` profile, they optimize a little and keep debug assertions, but they
 # share the dependencies of the `release` build. One codegen unit per crate saves a fifth of the work.

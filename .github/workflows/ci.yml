@@ -1,5 +1,5 @@
-# Runs each stage of .ci/run as a job, on every change. The checkers and release stages run daily, and so does the
-# check of advisories, because they appear without any change here.
+# Runs each stage of .ci/run as a job, on every change. The fresh-seeds and release stages run daily, and so does
+# the check of advisories, because they appear without any change here.
 name: CI
 
 on:
@@ -24,8 +24,8 @@ jobs:
       fail-fast: false
       matrix:
         stage: >-
-          ${{ fromJSON(github.event_name == 'schedule' && '["checkers", "release"]'
-          || '["quick", "tests", "libraries", "lint"]') }}
+          ${{ fromJSON(github.event_name == 'schedule' && '["fresh-seeds", "release"]'
+          || '["quick", "tests", "libraries", "instructions", "lint"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
@@ -37,8 +37,6 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The upgrade tests build the previous release from its commit.
-          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -50,17 +48,15 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.stage }}
-      # Keeps the tools and the previous release. Post steps run in reverse order, so this saves them before rust-cache
-      # prunes the target directory.
+      # Keeps the tools. Post steps run in reverse order, so this saves them before rust-cache prunes the target
+      # directory.
       - uses: actions/cache@v4
         with:
           path: |
             target/libraries
-            target/previous-release
             target/tools
           key: >-
-            tools-${{ matrix.stage }}-${{ hashFiles('.ci/**', 'tests/build-previous-release', 'tests/install-sidekiq',
-            'tests/src/tools.rs') }}
+            tools-${{ matrix.stage }}-${{ hashFiles('.ci/**', 'tests/install-sidekiq', 'tests/src/tools.rs') }}
       - run: .ci/run ${{ matrix.stage }}
 
   advisories:

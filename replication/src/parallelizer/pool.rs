@@ -391,7 +391,6 @@ impl Drop for Pool {
 }
 
 #[cfg(test)]
-#[cfg(feature = "shuttle")]
 mod explored;
 #[cfg(test)]
 mod tests;

@@ -103,8 +103,6 @@ struct State {
     /// The disk space of the reservations that have ended since `own` was measured.
     released_since_own: u64,
     report: Option<Resources>,
-    /// [`Store::written_bytes`](skink_engine::engine::Store::written_bytes) before that report was measured.
-    written_at_report: u64,
     /// The disk space for the largest write that was recently refused, and when that is forgotten.
     refused: (u64, Duration),
     yielding_since: Option<Duration>,
@@ -133,7 +131,6 @@ impl Admission {
             memory_in_flight: 0,
             growth: FxHashMap::default(),
             released_since_own: 0,
-            written_at_report: 0,
             report: None,
             refused: (0, Duration::ZERO),
             yielding_since: None,
@@ -394,7 +391,6 @@ impl Admission {
 
     /// Measures the disk for the next report. `capacity` returns [`Resources::capacity`], and may take long.
     pub(crate) fn prepare_report(&self, capacity: impl FnOnce() -> u64) {
-        let written = self.engine.store().written_bytes();
         let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
         let report = Resources {
             memory: own_memory(&self.engine),
@@ -404,9 +400,7 @@ impl Admission {
             admitted: 0,
             refused: 0,
         };
-        let mut state = self.current(0);
-        state.written_at_report = written;
-        state.report = Some(report);
+        self.current(0).report = Some(report);
         self.is_report_due.store(true, Ordering::Release);
     }
 
@@ -415,16 +409,12 @@ impl Admission {
         if !self.is_report_due.load(Ordering::Relaxed) || !self.is_report_due.swap(false, Ordering::Acquire) {
             return None;
         }
+        // Measure again. Subtracting what was written since would count a write twice if it had already allocated its
+        // space then, and the peers would refuse even deletes.
+        let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
         let state = self.state.lock();
         let report = state.report?;
-        let written = self.engine.store().written_bytes().saturating_sub(state.written_at_report);
-        Some(Resources {
-            headroom: report.headroom.after(written),
-            executed: self.executed(),
-            admitted: state.disk_in_flight,
-            refused: state.refused.0,
-            ..report
-        })
+        Some(Resources { headroom, executed, admitted: state.disk_in_flight, refused: state.refused.0, ..report })
     }
 
     /// Begins to pass on the lead, unless that has recently failed. Returns whether it is in progress.

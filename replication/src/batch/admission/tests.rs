@@ -5,6 +5,7 @@ use crate::batch::Refusal;
 use crate::paxos::ReplicaId;
 use skink_engine::command::{Command, Context, Demand, Put, PutMode, StringCommand};
 use skink_engine::engine::{Engine, EngineOptions, Headroom};
+use skink_engine::env::Open;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::env::sim::{SimClock, environment};
 use skink_engine::position::Instance;
@@ -118,6 +119,20 @@ fn writes_count_until_the_peers_have_executed_them() {
     assert_eq!(bench.largest_draft(), 7);
     (0..2).for_each(|index| bench.admission.on_report(peer(index), Resources { executed, ..report(9, 100) }));
     assert_eq!(bench.largest_draft(), 9);
+}
+
+#[test]
+fn report_does_not_count_a_write_twice() {
+    let admission = Bench::new([report(10, 100); 2]).admission;
+    let (engine, allocated) = (&admission.engine, "/allocated".as_ref());
+    // This file stands for the space that a write allocates before it appends its records.
+    let disk = &engine.environment().disk;
+    disk.open(allocated, Open::CreateNew).unwrap().allocate(2 * MIB).unwrap();
+    admission.prepare_report(|| 1000 * MIB);
+    disk.remove_file(allocated).unwrap();
+    let context = Context { revision: Instance::ZERO.next().revision(0), now_ms: 0, max_value_len: 2 << 20 };
+    engine.store().execute(&Put::new(PutMode::Upsert, "k", vec![0; 2 << 20]).into(), context).unwrap();
+    assert_eq!(admission.take_report().unwrap().headroom, engine.disk_space().headroom());
 }
 
 #[test]

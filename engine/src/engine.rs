@@ -203,7 +203,8 @@ impl Engine {
     /// Checks that the decided version has a client's command.
     #[inline]
     pub fn check_version(&self, command: &Command) -> Result<(), NotFinalized> {
-        if self.is_finalized() { Ok(()) } else { self.decided_version().allow(command.since()) }
+        let version = self.decided_version();
+        if version.has_all_commands() { Ok(()) } else { version.allow(command.since()) }
     }
 
     /// Durably records that a cluster version is decided, so that releases without it refuse the data directory.

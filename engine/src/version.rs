@@ -59,6 +59,12 @@ impl ClusterVersion {
         if needed <= self.into() { Ok(()) } else { Err(NotFinalized { needed, current: self }) }
     }
 
+    /// Returns whether this build has no command that needs a later version.
+    #[inline]
+    pub(crate) fn has_all_commands(self) -> bool {
+        ClusterVersion::try_from(u16::from(self) + 1).is_err()
+    }
+
     /// Checks that a release whose newest version is `supported` can run at this version.
     ///
     /// # Errors
@@ -130,8 +136,8 @@ impl UnsupportedVersion {
     pub fn advice(self) -> &'static str {
         match self {
             UnsupportedVersion::Older => {
-                "to move its data, serve it with that release, run that release's `skink export`, and load the result \
-                 into a new data directory with `skink import`: see docs/guide/upgrade.md"
+                "this release needs a new, empty data directory. To move data there, run that release's \
+                 `skink export`, and load the result with `skink import`: see docs/guide/upgrade.md"
             }
             UnsupportedVersion::Newer(_) => "use that release",
         }

@@ -165,6 +165,10 @@ impl Repository {
             match Manifest::read(self.disk(), &folder) {
                 Ok(manifest) => return Ok(Some(Previous { folder, manifest })),
                 Err(fault @ Fault::Corrupt { .. }) => damage.push(fault),
+                Err(fault @ Fault::Incompatible(_)) => {
+                    let cause = fault.without_advice();
+                    return Err(Fault::Incompatible(format!("{cause}; take this release's backups into a new folder")));
+                }
                 Err(fault) => return Err(fault),
             }
         }

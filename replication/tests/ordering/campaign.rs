@@ -60,9 +60,21 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// Finds the first of up to `most` seeds that fails with `rules` disabled. Returns a table row and the seed.
+/// For the rules that few seeds expose, a seed that has done so. A search tries it first. If it no longer fails, the
+/// search only takes longer, and prints the seed to put here.
+const KNOWN_SEEDS: [(Rule, u64); 6] = [
+    (Rule::RaisePromise, 146),
+    (Rule::PassStale, 353),
+    (Rule::CheckpointForGone, 19),
+    (Rule::ReleaseGap, 638),
+    (Rule::DropStale, 62),
+    (Rule::Barrier, 36),
+];
+
+/// Finds a seed up to `most` that fails with `rules` disabled. Returns a table row and the seed.
 pub fn catch(rules: &[Rule], most: u64) -> (String, Option<u64>) {
-    let caught = (1..=most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
+    let known = KNOWN_SEEDS.iter().filter(|(rule, _)| rules == [*rule]).map(|(_, seed)| *seed);
+    let caught = known.chain(1..=most).find_map(|seed| Some((seed, one_run(seed, Rules::without(rules)).err()?)));
     let names: Vec<String> = rules.iter().map(|rule| format!("{rule:?}")).collect();
     let names = names.join(", ");
     match caught {

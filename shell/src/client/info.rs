@@ -4,7 +4,7 @@ use super::shards::ShardName;
 use super::{Client, Reply};
 use crate::terminal::sanitize::sanitize;
 use skink_engine::command::ShardState;
-use skink_engine::version::ClusterVersion;
+use skink_engine::version::{ClusterVersion, UnsupportedVersion};
 
 /// A server's reply to `INFO`.
 pub struct Info(String);
@@ -46,6 +46,18 @@ impl Info {
         self.cluster_version() < self.max_cluster_version().max(ClusterVersion::supported().into())
     }
 
+    /// Checks that the server does not run 0.5.0 or older, whose data and peers this release cannot use.
+    ///
+    /// # Errors
+    /// Returns the problem with advice. It begins with `subject`, which names the server.
+    pub fn check_release(&self, subject: &str) -> Result<(), String> {
+        if self.field("skink_version").is_some() && self.cluster_version() < ClusterVersion::OLDEST.into() {
+            let release = UnsupportedVersion::Older;
+            return Err(format!("{subject} runs {release}; {}", release.advice()));
+        }
+        Ok(())
+    }
+
     /// Returns the server's shard, if it belongs to one.
     pub fn shard(&self) -> Option<ShardName> {
         let slots = self.field("shard_slots")?.parse().ok()?;
@@ -66,5 +78,20 @@ impl Info {
 
     fn version(&self, name: &str) -> u16 {
         self.field(name).and_then(|number| number.parse().ok()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Info;
+
+    #[test]
+    fn only_a_skink_server_before_cluster_version_9_is_an_old_release() {
+        let check = |fields: &str| Info(fields.into()).check_release("db1");
+        for old in ["skink_version:0.5.0\ncluster_version:8", "skink_version:0.3.0"] {
+            assert!(check(old).unwrap_err().starts_with("db1 runs skink 0.5.0 or older; "), "{old}");
+        }
+        assert_eq!(check("skink_version:0.6.0\ncluster_version:9"), Ok(()));
+        assert_eq!(check("redis_version:8.0.0"), Ok(()));
     }
 }

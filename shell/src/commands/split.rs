@@ -71,6 +71,8 @@ fn retire(old: &mut Server, parts: &[Shard]) -> Result<String, SplitError> {
     let split = match old.state {
         ShardState::Retired(split) => old.check_parts(split, parts)?,
         ShardState::Active => {
+            // The next step, a backup, would fail.
+            old.info.check_release(old.client.address()).map_err(SplitError::Refused)?;
             old.check_splittable()?;
             let split = SplitId(u64::from(rand::random::<u32>()) << 32 | u64::from(checksum(parts)));
             old.change("RETIRE", split)?;

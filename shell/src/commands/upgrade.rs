@@ -4,7 +4,7 @@ use crate::client::info::Info;
 use crate::client::{AccessError, Client, ClientError, Connector, ErrorCode, Reply, Timeouts, without_code};
 use crate::config::cli::UpgradeArguments;
 use crate::terminal::report;
-use skink_engine::version::{ClusterVersion, UnsupportedVersion};
+use skink_engine::version::ClusterVersion;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use thiserror::Error;
@@ -69,10 +69,7 @@ fn ask(client: &mut Client) -> Result<Info, UpgradeError> {
     if info.field("skink_version").is_none() {
         return Err(UpgradeError::Refused(format!("{address} is not a Skink server")));
     }
-    if info.cluster_version() < ClusterVersion::OLDEST.into() {
-        let release = UnsupportedVersion::Older;
-        return Err(UpgradeError::Refused(format!("{address} runs {release}; {}", release.advice())));
-    }
+    info.check_release(address).map_err(UpgradeError::Refused)?;
     Ok(info)
 }
 

@@ -3,11 +3,16 @@
 use crate::SMALL;
 use crate::load::Load;
 use rand::RngExt;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use skink_tests::cluster::{Addresses, REPLICAS, others, wait_until};
 use skink_tests::forwarder::TAMPERED_LEN;
 use skink_tests::{Certificates, Cluster, Server, Watchdog, seed, server};
 use std::fs;
+use std::net::TcpStream;
 use std::path::Path;
+use std::sync::Arc;
 
 /// Returns a value that does not compress, so that it appears unchanged in a payload.
 fn random_value(len: usize) -> Vec<u8> {
@@ -113,25 +118,44 @@ fn replica_of_another_ca_is_refused_until_its_files_are_replaced() {
     cluster.finish();
 }
 
+/// Completes the client's side of a TLS handshake with a peer port. Unlike the shell, it expects a replica's name, so
+/// it gets as far as sending the certificate in the file `identity`.
+fn offer_certificate(peer: &str, certificates: &Certificates, identity: Option<&str>) -> TcpStream {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(certificates.path("ca.pem")).unwrap()).unwrap();
+    let config = ClientConfig::builder_with_provider(skink_server::cryptography());
+    let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let config = match identity.map(|name| certificates.path(name)) {
+        Some(path) => {
+            let chain = vec![CertificateDer::from_pem_file(&path).unwrap()];
+            config.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(&path).unwrap()).unwrap()
+        }
+        None => config.with_no_client_auth(),
+    };
+    let name = ServerName::try_from("replica.skink.invalid").unwrap();
+    let mut socket = TcpStream::connect(peer).unwrap();
+    // The replica's refusal may or may not arrive before this returns. Its log says what it saw.
+    let _ = ClientConnection::new(Arc::new(config), name).unwrap().complete_io(&mut socket);
+    socket
+}
+
 #[test]
 fn peer_port_refuses_clients_with_and_without_certificate() {
     let _watchdog = Watchdog::minutes(5, "peer_port_refuses_clients_with_and_without_certificate");
     let cluster = Cluster::start_with_tls(SMALL);
     let certificates = cluster.certificates();
-    // Trusting the replica's own certificate skips the check of its name, so the client gets as far as it can.
-    let (peer, trusted) = (cluster.addresses().peer(1), certificates.path("replica-1.pem"));
-    let (client, server) = (certificates.path("client-alice.pem"), certificates.path("server.pem"));
-    let attempts: [(&[&str], &str); 4] = [
-        (&["--tls-ca", &trusted, "--tls-cert", &client], "its certificate is not a replica's"),
-        (&["--tls-ca", &trusted, "--tls-cert", &server], "its certificate is not a replica's"),
-        (&["--tls-ca", &trusted], "it has no certificate"),
-        (&[], "it does not use TLS, but this replica does"),
-    ];
-    for (flags, reason) in attempts {
-        let ended = server::run([&["shell", "--connect", &peer, "-c", "PING"], flags].concat());
-        assert_eq!(ended.code, Some(1), "{}", ended.text);
+    let peer = cluster.addresses().peer(1);
+    for (identity, reason) in [
+        (Some("client-alice.pem"), "its certificate is not a replica's"),
+        (Some("server.pem"), "its certificate is not a replica's"),
+        (None, "it has no certificate"),
+    ] {
+        let _connection = offer_certificate(&peer, certificates, identity);
         wait_for_log(cluster.server(1), reason);
     }
+    let ended = server::run(["shell", "--connect", &peer, "-c", "PING"]);
+    assert_eq!(ended.code, Some(1), "{}", ended.text);
+    wait_for_log(cluster.server(1), "it does not use TLS, but this replica does");
     cluster.finish();
 }
 

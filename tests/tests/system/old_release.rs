@@ -110,9 +110,14 @@ impl Fixtures {
     /// code.
     #[track_caller]
     fn assert_refused(&self, arguments: &[&str]) -> i32 {
+        self.assert_refused_with(&["skink export", "skink import", "docs/guide/upgrade.md"], arguments)
+    }
+
+    #[track_caller]
+    fn assert_refused_with(&self, advice: &[&str], arguments: &[&str]) -> i32 {
         let before = tree(self.0.path());
         let Ended { code, text } = run(arguments);
-        let advice = ["skink 0.5.0 or older", "skink export", "skink import", "docs/guide/upgrade.md"];
+        assert!(text.contains("skink 0.5.0 or older"), "{arguments:?}: {text}");
         assert!(matches!(code, Some(1 | 2)), "{arguments:?} ended with {code:?}: {text}");
         assert!(advice.iter().all(|part| text.contains(part)), "{arguments:?}: {text}");
         let after = tree(self.0.path());
@@ -169,5 +174,8 @@ fn backup_refuses_a_folder_of_old_backups_untouched() {
     let (fixtures, server) = (Fixtures::unpack(), Server::start(&[]));
     server.wire().exchange("SET string new", "+OK");
     // If this succeeded, `--keep` would remove the old backup.
-    fixtures.assert_refused(&["backup", "--from", server.address(), "--to", &fixtures.path("backups"), "--keep", "1"]);
+    fixtures.assert_refused_with(
+        &["into a new folder"],
+        &["backup", "--from", server.address(), "--to", &fixtures.path("backups"), "--keep", "1"],
+    );
 }

@@ -13,6 +13,8 @@ use std::sync::OnceLock;
 
 /// The backtracking budget, in steps per key byte and per pattern element, before falling back to the NFA.
 const STEPS: usize = 4;
+/// The most elements in a pattern whose matching is not charged as work, so that no ordinary pattern reaches the limit.
+const MAX_UNCHARGED_LEN: usize = 4096;
 
 /// A set of bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -90,7 +92,7 @@ impl Matcher {
     }
 
     /// Returns whether the key matches, and the units of [work](crate::command::MAX_WORK) that this has taken. Only the
-    /// NFA counts. It takes up to 17 million units for one key.
+    /// NFA of a very long pattern counts. It takes up to 17 million units for one key.
     pub fn examine(&self, key: &[u8]) -> (bool, u64) {
         let Some(elements) = self.elements.as_ref().filter(|elements| elements.len() <= key.len()) else {
             return (false, 0);
@@ -100,7 +102,8 @@ impl Matcher {
             return (is_match, 0);
         }
         let nfa = self.ways.get_or_init(|| Nfa::new(elements, &self.runs));
-        (nfa.lead_through(key), (key.len() * nfa.words) as u64)
+        let work = if elements.len() > MAX_UNCHARGED_LEN { key.len() * nfa.words } else { 0 };
+        (nfa.lead_through(key), work as u64)
     }
 
     /// Matches by backtracking. Returns `None` if that takes more than `steps` steps.

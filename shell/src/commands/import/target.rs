@@ -10,6 +10,7 @@ use crate::client::shards::{self, Coverage, ListError, Shard};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::config::cli::Existing;
 use crate::dump::{Record, Request};
+use crate::terminal::report;
 use skink_engine::command::{DEFAULT_MAX_VALUE_LEN, ShardState};
 use skink_engine::key::Space;
 use std::time::Instant;
@@ -98,7 +99,7 @@ impl Target {
         })
     }
 
-    /// Asks the server for its time and its limit on values. A user who may not ask gets the default limit.
+    /// Asks the server for its time, its release and its limit on values. A user who may not ask gets the default limit.
     fn new(connector: Connector, mut client: Client, is_shard: bool) -> Result<Target, TargetError> {
         let reply = connector.read(&mut client, &[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let limit = match &reply {
@@ -108,6 +109,11 @@ impl Target {
             _ => None,
         };
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;
+        let info = Info::of(&connector.read(&mut client, &[b"INFO", b"server"])?);
+        // Importing into an old release is allowed, because that is the way back.
+        if let Some(Err(warning)) = info.map(|info| info.check_release(client.address())) {
+            report::warn(&warning);
+        }
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
         let (clock, timeouts, sent) = ((now_ms, Instant::now()), Timeouts::default(), Sent::default());

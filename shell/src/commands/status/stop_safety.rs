@@ -4,6 +4,8 @@ use crate::client::info::Info;
 
 /// Reads a server's verdict. The error is the reason why it is not safe, which includes not knowing.
 pub(super) fn read(info: Info) -> Result<(), String> {
+    // This release could not start the replica again.
+    info.check_release("the cluster")?;
     match info.field("safe_to_stop").as_deref() {
         Some("1") => Ok(()),
         _ => Err(info.field("unsafe_to_stop_reason").unwrap_or_else(|| "the server does not report this".into())),

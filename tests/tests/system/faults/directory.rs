@@ -76,7 +76,7 @@ fn newer_format_version_is_refused() {
         other[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &other).unwrap();
         let newer = "was written by a newer version of skink, at cluster version 11";
-        assert_exits(&data, 2, &[path.to_str().unwrap(), newer, "use that release"]);
+        assert_exits(&data, 2, &[data.to_str().unwrap(), newer, "use that release"]);
         assert_eq!(fs::read(&path).unwrap(), other);
         fs::write(&path, bytes).unwrap();
     }

@@ -282,7 +282,7 @@ impl<'a> Claim<'a> {
         match self.disk.read(file, bytes.len() as u64) {
             Ok(found) => Ok(found == bytes),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => Ok(false),
-            Err(error) => Err(Fault::io("reading", file)(error)),
+            Err(error) => Err(Fault::reading(file)(error)),
         }
     }
 

@@ -54,6 +54,8 @@ pub struct Checkpoints {
     retention: Mutex<Retention>,
     /// The last checkpoint's instance, readable without the retention lock.
     last_checkpoint: AtomicU64,
+    /// [`Store::written_bytes`] at the end of the last checkpoint.
+    written_at_checkpoint: AtomicU64,
     /// See [`Checkpoints::is_damaged`].
     is_damaged: AtomicBool,
 }
@@ -71,7 +73,20 @@ impl Checkpoints {
         let last_checkpoint = AtomicU64::new(retention.newest().map_or(0, |newest| newest.instance.get()));
         let (writing, retention) = (Mutex::default(), Mutex::new(retention));
         let is_damaged = AtomicBool::new(false);
-        Checkpoints { data, store, space, debt, writeback, images, writing, retention, last_checkpoint, is_damaged }
+        let written_at_checkpoint = AtomicU64::new(0);
+        Checkpoints {
+            data,
+            store,
+            space,
+            debt,
+            writeback,
+            images,
+            writing,
+            retention,
+            last_checkpoint,
+            written_at_checkpoint,
+            is_damaged,
+        }
     }
 
     /// Returns the index images of the segments.
@@ -306,6 +321,12 @@ impl Checkpoints {
             return replaced > 0 || self.data.log_files.has_old();
         }
         replaced > self.store.live_bytes() / 2 + self.debt.tolerance().replaced
+    }
+
+    /// Returns whether another checkpoint is likely to free space. Old WAL files may be needed for a replay.
+    pub(crate) fn can_free_space(&self) -> bool {
+        let has_news = self.space.has_written_since(self.written_at_checkpoint.load(Ordering::Relaxed));
+        self.replaced_bytes() > 0 || has_news && self.data.log_files.has_old()
     }
 
     /// Returns the bytes of replaced segment files that a new checkpoint could free. Performs no IO.

@@ -41,8 +41,8 @@ mod sizes;
 #[cfg(test)]
 mod tests;
 
-pub use description::demand::{Demand, Growth};
-pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage};
+pub use description::demand::{Demand, Excess, Growth};
+pub use description::{Access, Description, Estimate, Footprint, Keys, Size, Usage, WriteKind};
 pub use encoding::shared::{bytes as shared_bytes, share};
 pub(crate) use evaluation::apply::Prepared;
 pub use evaluation::apply::{Apply, Drafted};
@@ -95,14 +95,18 @@ pub use tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
 use crate::key::Space;
 use crate::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
 
 /// One operation on the state. Converting an action into a command puts it in database 0.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     /// The database of its keys. In a transaction, each command and precondition has its own.
     pub database: Space,
     /// What to do.
     pub action: Action,
+    /// The most bytes of records that it may write. If it needs more, it has no effect and fails with
+    /// [`CommandError::OverReservation`] at every replica. The parts of a transaction have no limit of their own.
+    pub max_written: Option<NonZeroU32>,
 }
 
 /// What a command does, by family.
@@ -193,7 +197,7 @@ impl Command {
     /// Creates a command on a database.
     #[inline]
     pub fn new(database: Space, action: impl Into<Action>) -> Command {
-        Command { database, action: action.into() }
+        Command { database, action: action.into(), max_written: None }
     }
 
     /// Returns the commands of a transaction, or else this command.

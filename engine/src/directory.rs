@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! FORMAT        identifies the directory; written first ("being made", "being restored") and finalized last
+//! FORMAT.copy   the same, once the directory is complete; used if FORMAT is missing or corrupt
 //! HOLDS         which checkpoints are held for an external copy, and until when
 //! LABEL         opaque data of the replication layer
 //! LOCK          held by the process that has the directory open
@@ -53,6 +54,7 @@ const OTHERS: &[&str] = &[
     "BACKUP.new",
     "FORMAT",
     "FORMAT.new",
+    FORMAT_COPY,
     HOLDS,
     "HOLDS.new",
     label::NAME,
@@ -66,6 +68,9 @@ const OTHERS: &[&str] = &[
 ];
 /// The names allowed before `FORMAT` exists. Any other entry could be a foreign file that startup would remove.
 const BEFORE_FORMAT: [&str; 5] = ["FORMAT.new", label::NAME, "LABEL.new", "LOCK", "lost+found"];
+const FORMAT_COPY: &str = "FORMAT.copy";
+/// With fewer free bytes than this, startup empties a folder instead of replacing it.
+const MIN_FREE_FOR_FOLDER: u64 = 1 << 20;
 const ARCHIVE: &str = "archive";
 const WAL_INDEX: &str = "outline";
 const HISTORY: &str = "history";
@@ -97,6 +102,12 @@ pub struct Format {
     pub log_file_len: u64,
     /// The highest cluster version known to be decided. A release that lacks it refuses the directory.
     pub version: ClusterVersion,
+}
+
+impl Format {
+    fn encode(&self) -> Vec<u8> {
+        page::encode_at(MAGIC, self.version, self)
+    }
 }
 
 /// A handle to a data directory, usually holding its lock.
@@ -164,7 +175,7 @@ impl Directory {
         if let Some(path) = names.iter().map(|name| root.join(name)).find(|path| redis_files::has_redis_name(path)) {
             return Err(refused(format!("{}. {}", refuse_foreign(&path), redis_files::IMPORT_ADVICE)));
         }
-        let is_made = names.iter().any(|name| name == "FORMAT");
+        let is_made = names.iter().any(|name| name == "FORMAT" || name == FORMAT_COPY);
         let had_parts = names.iter().any(|name| FOLDERS.contains(&name.as_str()));
         let too_early = names.iter().find(|name| !is_made && !had_parts && !BEFORE_FORMAT.contains(&name.as_str()));
         match foreign(&names).or(too_early) {
@@ -244,27 +255,68 @@ impl Directory {
         Directory { root: root.to_path_buf(), _lock: None }
     }
 
-    /// Returns whether the directory has a `FORMAT` file.
+    /// Returns whether the directory has a `FORMAT` file, or its copy.
     ///
     /// # Errors
     /// Fails on an IO error, in which case the file may or may not exist.
     pub fn has_format(&self, environment: &Environment) -> Result<bool, Fault> {
-        match environment.disk.metadata(&self.format()) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
-            result => result.map(|_| true).map_err(Fault::io("inspecting", &self.format())),
+        for path in [self.format(), self.format_copy()] {
+            match environment.disk.metadata(&path) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                result => return result.map(|_| true).map_err(Fault::io("inspecting", &path)),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads the `FORMAT` file, or its copy if it is missing, corrupt or unreadable.
+    ///
+    /// # Errors
+    /// Fails if neither is intact, if the directory is of another version, or on an IO error.
+    pub fn read_format(&self, environment: &Environment) -> Result<Format, Fault> {
+        let lost = match self.read_format_file(environment, &self.format()) {
+            Ok(Some(format)) => return Ok(format),
+            Ok(None) => None,
+            Err(fault) if fault.is_lost_data() => Some(fault),
+            Err(fault) => return Err(fault),
+        };
+        match (self.read_format_file(environment, &self.format_copy()), lost) {
+            (Ok(Some(format)), _) => Ok(format),
+            (_, Some(fault)) | (Err(fault), None) => Err(fault),
+            (Ok(None), None) => Err(refused(format!("{} is not a Skink data directory", self.root.display()))),
         }
     }
 
-    /// Reads the `FORMAT` file.
+    /// Verifies the `FORMAT` file and its copy, although either is enough for a start.
     ///
     /// # Errors
-    /// Fails if the file is missing, corrupt or of another version, or on an IO error.
-    pub fn read_format(&self, environment: &Environment) -> Result<Format, Fault> {
-        let path = self.format();
-        let bytes = environment.disk.read(&path, 4096).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => refused(format!("{} is not a Skink data directory", self.root.display())),
-            _ => Fault::io("reading", &path)(error),
-        })?;
+    /// Fails if a file is corrupt, or on an IO error.
+    pub(crate) fn verify_format(&self, environment: &Environment) -> Result<(), Fault> {
+        [self.format(), self.format_copy()]
+            .iter()
+            .try_for_each(|path| self.read_format_file(environment, path).map(drop))
+    }
+
+    /// Writes the `FORMAT` file or its copy again if it does not have `format`. On a full disk, a later start does.
+    fn repair_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
+        for path in [self.format_copy(), self.format()] {
+            if self.read_format_file(environment, &path).ok().flatten() != Some(*format) {
+                tracing::warn!(file = %path.display(), "the file is missing or damaged; writing it again from the other copy");
+                match files::write_atomically(environment.disk.as_ref(), &path, &format.encode()) {
+                    Err(fault) if fault.is_transient() => {}
+                    result => result?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the file is missing.
+    fn read_format_file(&self, environment: &Environment, path: &Path) -> Result<Option<Format>, Fault> {
+        let bytes = match environment.disk.read(path, 4096) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            result => result.map_err(Fault::io("reading", path))?,
+        };
         if bytes.starts_with(LINKED_IN_USE) {
             return Err(refused(format!(
                 "{0} is a hard-link copy of a data directory that was in use, and shares its changing log; restore a \
@@ -275,10 +327,10 @@ impl Directory {
         let unsupported = |release| Fault::unsupported(&self.root, release);
         let format: Format = page::decode(MAGIC, &bytes).map_err(|error| match error {
             PageError::Unsupported(release) => unsupported(release),
-            PageError::Corrupt(what) => Fault::corrupt(&path, 0, what),
+            PageError::Corrupt(what) => Fault::corrupt(path, 0, what),
         })?;
         format.version.within(environment.supported_version).map_err(unsupported)?;
-        Ok(format)
+        Ok(Some(format))
     }
 
     /// Refuses a directory that needs another release. It writes nothing, so that release can still open the directory.
@@ -328,13 +380,22 @@ impl Directory {
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))
     }
 
-    /// Writes the `FORMAT` file durably.
+    /// Writes the `FORMAT` file durably. Its copy is changed first, so that it is never the older one, and exists only
+    /// for a complete directory.
     ///
     /// # Errors
     /// Fails on an IO error.
     pub fn write_format(&self, environment: &Environment, format: &Format) -> Result<(), Fault> {
-        let bytes = page::encode_at(MAGIC, format.version, format);
-        files::write_atomically(environment.disk.as_ref(), &self.format(), &bytes)
+        let (disk, bytes, copy) = (environment.disk.as_ref(), format.encode(), self.format_copy());
+        if format.stage == Stage::Complete {
+            files::write_atomically(disk, &copy, &bytes)?;
+        } else if disk.metadata(&copy).is_ok() {
+            // The copy may be the only intact one.
+            self.repair_format(environment, &self.read_format(environment)?)?;
+            files::remove_tree(disk, &copy)?;
+            disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
+        }
+        files::write_atomically(disk, &self.format(), &bytes)
     }
 
     /// Syncs the directory entries that startup relies on: the final `FORMAT` file and the checkpoint folders. The
@@ -433,7 +494,11 @@ impl Directory {
         let disk = environment.disk.as_ref();
         let (folder, old) = (self.images(), self.root.join("images.old"));
         let names = disk.list(&folder).unwrap_or_default();
-        if disk.metadata(&old).is_ok() {
+        if disk.free_bytes(&self.root).is_ok_and(|free| free < MIN_FREE_FOR_FOLDER) {
+            for name in names {
+                files::remove_incrementally(disk, &folder.join(name))?;
+            }
+        } else if disk.metadata(&old).is_ok() {
             // The previous process did not get to remove `images.old`, and removing it now would delay startup.
             for name in names {
                 disk.rename(&folder.join(&name), &old.join(&name))
@@ -484,6 +549,10 @@ impl Directory {
     /// Returns the path of the `FORMAT` file.
     pub fn format(&self) -> PathBuf {
         self.root.join("FORMAT")
+    }
+
+    fn format_copy(&self) -> PathBuf {
+        self.root.join(FORMAT_COPY)
     }
 
     /// Returns the path of the lock file.

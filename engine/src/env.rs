@@ -10,6 +10,7 @@ pub mod map;
 mod mapped;
 pub mod memory;
 mod owner;
+pub mod read_errors;
 mod real;
 pub mod sim;
 

@@ -104,6 +104,21 @@ impl Fault {
         }
     }
 
+    /// Returns a `map_err` adapter for a failed read of `path`. Data that the disk cannot read counts as corrupt.
+    pub fn reading(path: &Path) -> impl FnOnce(io::Error) -> Fault + '_ {
+        move |error| Fault::io("reading", path)(error).unreadable_as_corrupt()
+    }
+
+    /// Returns [`Fault::Corrupt`] if the disk cannot read a file, and any other fault as it is.
+    pub(crate) fn unreadable_as_corrupt(self) -> Fault {
+        match &self {
+            Fault::Io { path, source, .. } if self.is_lost_data() => {
+                Fault::corrupt(path, 0, format!("the disk cannot read it: {source}"))
+            }
+            _ => self,
+        }
+    }
+
     /// Returns a `map_err` adapter for a failed sync of `path`. The fault is fatal even on a full disk: the data may be
     /// lost, and a later sync would not report that.
     pub fn sync(path: &Path) -> impl FnOnce(io::Error) -> Fault + '_ {
@@ -139,9 +154,10 @@ impl Fault {
     pub fn is_lost_data(&self) -> bool {
         match self {
             Fault::Corrupt { .. } => true,
-            // File systems with checksums also report corruption as `EBADMSG`.
+            // File systems with checksums also report corruption as `EBADMSG`, or as `EUCLEAN` if it is in their
+            // metadata.
             Fault::Io { is_sync: false, source, .. } => {
-                matches!(source.raw_os_error(), Some(libc::EIO | libc::EBADMSG))
+                matches!(source.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN))
             }
             _ => false,
         }

@@ -211,7 +211,7 @@ pub(crate) fn open(disk: &dyn Disk, path: PathBuf) -> Result<OpenFile, Fault> {
 
 /// Copies a file and syncs the copy.
 pub(crate) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Result<(), Fault> {
-    let len = source.len().map_err(Fault::io("reading", from))?;
+    let len = source.len().map_err(Fault::reading(from))?;
     let target = disk.open(to, Open::CreateNew).map_err(Fault::io("creating", to))?;
     allocate_copy(target.as_ref(), len, to)?;
     let mut buffer = vec![0; COPY_STEP.min(usize::try_from(len).unwrap_or(COPY_STEP))];
@@ -220,7 +220,7 @@ pub(crate) fn copy(disk: &dyn Disk, (from, source): &OpenFile, to: &Path) -> Res
         let step = (len - at).min(buffer.len() as u64) as usize;
         source.read_exact_at(&mut buffer[..step], at).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => Fault::corrupt(from, at, format!("the file is shorter than {len} bytes")),
-            _ => Fault::io("reading", from)(error),
+            _ => Fault::reading(from)(error),
         })?;
         target.write_all_at(&buffer[..step], at).map_err(Fault::io("writing", to))?;
         at += step as u64;

@@ -256,6 +256,11 @@ impl fmt::Display for SegmentId {
     }
 }
 
+/// Identifies the contents of a segment file. It is drawn at random when the file is created, and copies of the file
+/// keep it, even under another generation. The checksum of every record depends on it (S5).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct FileId(#[serde(with = "postcard::fixint::le")] pub u64);
+
 /// The version of a segment's file. Compacting or emptying a segment switches it to a file of a later generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Generation(pub u32);

@@ -10,7 +10,7 @@ pub use requests::{Compaction, CompactionStatus};
 use crate::backup::Backups;
 use crate::backup::archive::Archive;
 use crate::checkpoint::{BackgroundWork, Checkpoints};
-use crate::command::Command;
+use crate::command::{Command, WriteKind};
 use crate::directory::OpenDirectory;
 use crate::error::Fault;
 use crate::pacing::debt::{Debt, Tolerance};
@@ -108,7 +108,11 @@ impl Maintenance {
         self.writeback.begin_work();
         self.debt.measure();
         let has_written = self.writeback.write_behind(WRITE_BEHIND_STEPS)?;
-        let has_worked = self.work(progress).inspect_err(|_| self.debt.forgive_dead())?;
+        self.space.publish_reserved();
+        let has_worked = self.work(progress).inspect_err(|fault| {
+            self.debt.forgive_dead();
+            self.space.set_exhausted(fault.is_transient());
+        })?;
         if has_worked {
             self.writeback.pause();
         }
@@ -130,6 +134,7 @@ impl Maintenance {
         let is_full = self.space.is_disk_full();
         let is_short = is_full || self.space.is_short();
         if self.reclaim_disk_space(is_short)? {
+            self.space.set_exhausted(false);
             return Ok(true);
         }
         if self.checkpoints.repair_images()? || self.serve_request(progress)? {
@@ -146,21 +151,18 @@ impl Maintenance {
             (progress.next_segment, progress.damaged.iter().map(|(index, ..)| *index).collect::<Vec<_>>())
         };
         let tolerance = self.debt.tolerance();
-        let deadest = self.next_compaction(tolerance, &damaged);
+        let deadest = self.next_compaction(tolerance, is_short, &damaged);
+        self.space.set_exhausted(is_short && deadest.is_none() && !self.checkpoints.can_free_space());
         if deadest.is_none() {
             self.debt.forgive_dead();
         }
-        let is_reaping_on_full_disk = is_full && self.store.orphan_count() > 0;
         for step in 0..self.store.segments().len() {
             let index = (start + step) % self.store.segments().len();
             let segment = &self.store.segments()[index];
             let Some(guard) = segment.lock_installed().filter(|_| !damaged.contains(&index)) else { continue };
             let installed = guard.installed();
             let (dead, live) = (installed.dead_bytes(), installed.cut().totals.live_bytes);
-            let tolerated = if is_reaping_on_full_disk {
-                // A tombstone takes a tenth of what it frees, and tombstones may use only half of the reserve.
-                (live / 7).min(2 * self.space.disk_space_reserve() / self.store.segments().len() as u64)
-            } else if is_short || installed.is_nearly_full() {
+            let tolerated = if installed.is_nearly_full() {
                 live / 7
             } else if self.store.has_long_lived_pin() {
                 // The pin keeps the old file, so compaction frees only what was written since.
@@ -171,7 +173,7 @@ impl Maintenance {
             let slows_range_reads = segment.slows_range_reads() && dead > 0 && !self.store.has_long_lived_pin();
             let wants = installed.length() > tolerance.min_file && dead > tolerated
                 || tolerance == Tolerance::IDLE && installed.is_oversized() && !self.store.has_long_lived_pin();
-            let compaction = deadest == Some(index) || (wants || slows_range_reads) && self.may_compact(live);
+            let compaction = deadest == Some(index) || (wants || slows_range_reads) && self.may_compact(segment);
             let (image, imaged, can_wait) =
                 (installed.wants_image() && !is_full, installed.imaged(), installed.can_wait_for_image());
             drop(guard);
@@ -230,7 +232,7 @@ impl Maintenance {
                 if !request.admit(!self.space.has_space_for(live_bytes), self.space.free_bytes()?) {
                     return Ok(());
                 }
-                if !self.space.has_space_to_compact(live_bytes) {
+                if self.store.segments()[index].copy_len() > self.space.space_to_compact() {
                     request.fail("the disk has no space for the copy of a segment; free some space");
                     return Ok(());
                 }
@@ -246,10 +248,10 @@ impl Maintenance {
         step().map(|()| true).inspect_err(|fault: &Fault| request.fail(fault))
     }
 
-    /// Returns whether a file with `live` live bytes may be compacted now. A hand-off needs the tombstones, and a
-    /// compaction that runs out of space has only starved other writers.
-    fn may_compact(&self, live: u64) -> bool {
-        !self.store.is_adopting() && self.space.has_space_to_compact(live)
+    /// Returns whether a segment may be compacted now. A hand-off needs the tombstones, and a compaction that runs out
+    /// of space has only starved other writers.
+    fn may_compact(&self, segment: &Segment) -> bool {
+        !self.store.is_adopting() && segment.copy_len() <= self.space.space_to_compact()
     }
 
     fn compact_segment(&self, index: usize, progress: &dyn Fn(u64)) -> Result<(), Fault> {
@@ -266,26 +268,30 @@ impl Maintenance {
             }
             Ok(())
         };
-        self.store.generations().compact_segment(
-            index,
-            &|generation| self.checkpoints.references(index, generation),
-            &step,
-        )
+        let is_checkpointed = |generation| self.checkpoints.references(index, generation);
+        let compact = || self.store.generations().compact_segment(index, &is_checkpointed, &step);
+        self.space.while_copying(self.store.segments()[index].copy_len(), compact)
     }
 
-    /// Returns the segment with the most dead bytes, if all files together hold too many and it can be compacted.
-    fn next_compaction(&self, tolerance: Tolerance, damaged: &[usize]) -> Option<usize> {
+    /// Returns the segment with the most dead bytes that can be compacted, if all files together hold too many. While
+    /// the disk is short of space, any are too many (S6).
+    fn next_compaction(&self, tolerance: Tolerance, is_short: bool, damaged: &[usize]) -> Option<usize> {
         let segments = self.store.segments();
         let sound = || (0..segments.len()).filter(|index| segments[*index].is_installed() && !damaged.contains(index));
         let dead: u64 = sound().map(|index| segments[index].dead_bytes()).sum();
-        if dead <= tolerance.dead_in_all(self.store.live_bytes(), segments.len()) || self.store.has_long_lived_pin() {
+        let tolerated = if is_short { 0 } else { tolerance.dead_in_all(self.store.live_bytes(), segments.len()) };
+        if dead <= tolerated || self.store.has_long_lived_pin() || self.store.is_adopting() {
             return None;
         }
         // A large file may have the most dead bytes and yet be too expensive to copy.
-        let is_worthwhile = |it: &Segment| it.length() > tolerance.min_file && it.dead_bytes() > it.length() / 4;
-        let deadest =
-            sound().filter(|index| is_worthwhile(&segments[*index])).max_by_key(|index| segments[*index].dead_bytes());
-        deadest.filter(|index| self.may_compact(segments[*index].live_bytes()))
+        let is_worthwhile = |it: &Segment| match is_short {
+            true => it.dead_bytes() > 0,
+            false => it.length() > tolerance.min_file && it.dead_bytes() > it.length() / 4,
+        };
+        let space = self.space.space_to_compact();
+        let candidates =
+            sound().filter(|index| is_worthwhile(&segments[*index]) && segments[*index].copy_len() <= space);
+        candidates.max_by_key(|index| segments[*index].dead_bytes())
     }
 
     /// Reclaims dispensable files if the disk is full or a donor's checkpoint does not fit. Returns whether it removed
@@ -354,7 +360,7 @@ impl Maintenance {
     /// The cursor returns to its default at the end of a pass or after a fault. Nothing is read while there are no
     /// orphans, during a hand-off, or while the disk is too full even for deletions.
     pub fn find_orphans(&self, cursor: &mut OrphanCursor, limit: usize) -> Result<Vec<Command>, Fault> {
-        let found = match self.store.orphan_count() > 0 && self.space.check_disk_space(true).is_ok() {
+        let found = match self.store.orphan_count() > 0 && self.space.check_disk_space(WriteKind::Remove).is_ok() {
             true => store::find_orphans(&self.store, *cursor, limit),
             false => Ok(Default::default()),
         };

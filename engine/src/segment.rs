@@ -29,6 +29,8 @@ mod totals;
 mod walk;
 mod zone_map;
 
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use record::{head_checksum, value_checksum};
 pub(crate) use walk::Reading;
 #[cfg(test)]
 mod tests;
@@ -36,7 +38,7 @@ mod tests;
 /// Returns a version's contribution to its segment's digest.
 #[cfg(test)]
 pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64) -> u64 {
-    record::Head::new(key, content, 0).content_digest(key_hash)
+    record::Head::new(key, content).content_digest(key_hash)
 }
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
@@ -51,7 +53,7 @@ pub(crate) use file::SegmentFile;
 pub(crate) use image::Image;
 pub(crate) use install::Place;
 pub(crate) use installed::{Installed, PREFETCH_MAX};
-pub(crate) use record::{Content, Kind, Record};
+pub(crate) use record::{Content, Kind, Pointer, Record};
 pub(crate) use refresh::{NextImage, is_image_due, refresh_at, replace_image};
 pub(crate) use salvage::{Remains, SegmentSalvage, Subject};
 pub use salvage::{Unnamed, Verdict};
@@ -60,7 +62,7 @@ pub use totals::{SpaceCount, SpaceCounts, Totals};
 use crate::command::{Access, Stored};
 use crate::env::map::Needed;
 use crate::error::Fault;
-use crate::key::{Generation, Key, KeyHash, SegmentId, Space, record_len};
+use crate::key::{FileId, Generation, Key, KeyHash, SegmentId, Space, record_len};
 use crate::position::Revision;
 use deferred::Deferred;
 use parking_lot::{Mutex, MutexGuard};
@@ -79,8 +81,13 @@ const FEW_TOMBSTONES: u64 = 16 << 10;
 pub struct SegmentCut {
     /// Generation of the file.
     pub generation: Generation,
+    /// Id of the file; the default if there is none.
+    pub file: FileId,
     /// File length in bytes; 0 if nothing was ever written and no file exists.
     pub length: u64,
+    /// The wrapping sum of the pointers to each key's newest record. It shows whether an index that was built from the
+    /// records has met an outdated one.
+    pub pointer_sum: u64,
     /// Totals of the records within `length`.
     pub totals: Totals,
 }
@@ -128,7 +135,9 @@ pub(crate) struct Segment {
     id: SegmentId,
     // A cut reads these counters without the lock, while no command is in flight.
     generation: AtomicU32,
+    file: AtomicU64,
     length: AtomicU64,
+    pointer_sum: AtomicU64,
     live_records: AtomicU64,
     live_bytes: AtomicU64,
     expiring_records: AtomicU64,
@@ -157,7 +166,9 @@ impl Segment {
         let segment = Segment {
             id,
             generation: AtomicU32::default(),
+            file: AtomicU64::default(),
             length: AtomicU64::default(),
+            pointer_sum: AtomicU64::default(),
             live_records: AtomicU64::default(),
             live_bytes: AtomicU64::default(),
             expiring_records: AtomicU64::default(),
@@ -183,12 +194,15 @@ impl Segment {
         for (bits, count) in self.spaces.iter().zip(cut.totals.spaces.each) {
             bits.store(count.to_bits(), Ordering::Release);
         }
-        self.publish_sums(cut.length, &cut.totals);
+        self.publish_sums(cut.file, cut.length, cut.pointer_sum, &cut.totals);
     }
 
     #[inline]
-    fn publish_sums(&self, length: u64, totals: &Totals) {
+    fn publish_sums(&self, file: FileId, length: u64, pointer_sum: u64, totals: &Totals) {
+        // The first write creates the file.
+        self.file.store(file.0, Ordering::Release);
         self.length.store(length, Ordering::Release);
+        self.pointer_sum.store(pointer_sum, Ordering::Release);
         self.live_records.store(totals.live_records, Ordering::Release);
         self.live_bytes.store(totals.live_bytes, Ordering::Release);
         self.expiring_records.store(totals.expiring_records, Ordering::Release);
@@ -226,6 +240,12 @@ impl Segment {
         self.live_bytes.load(Ordering::Acquire)
     }
 
+    /// Returns the disk space that a compaction takes until the old file is freed, in bytes.
+    pub fn copy_len(&self) -> u64 {
+        // Both files have a header page and end in a partial block.
+        self.live_bytes() + self.live_records() * image::MAX_BYTES_PER_KEY + 4 * crate::env::BLOCK as u64
+    }
+
     /// Returns the number of keys with an expiry time.
     pub fn expiring_records(&self) -> u64 {
         self.expiring_records.load(Ordering::Acquire)
@@ -250,7 +270,9 @@ impl Segment {
     pub fn cut(&self) -> SegmentCut {
         SegmentCut {
             generation: self.generation(),
+            file: FileId(self.file.load(Ordering::Acquire)),
             length: self.length(),
+            pointer_sum: self.pointer_sum.load(Ordering::Acquire),
             totals: Totals {
                 live_records: self.live_records(),
                 live_bytes: self.live_bytes(),
@@ -555,7 +577,12 @@ impl Drop for Guard<'_> {
     fn drop(&mut self) {
         if self.is_changed {
             let installed = self.installed();
-            self.segment.publish_sums(installed.length(), &installed.totals);
+            self.segment.publish_sums(
+                installed.file.id(),
+                installed.length(),
+                installed.pointer_sum,
+                &installed.totals,
+            );
             self.segment.unwritten.store(installed.length() - installed.given(), Ordering::Relaxed);
             // This comes last, because a cut that finds it 0 reads the other counters without the lock.
             self.segment.deferred_len.store(self.state.deferred.len(), Ordering::Release);

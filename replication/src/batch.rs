@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use skink_engine::command::{self, Command, Reply, ScriptId};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
+use skink_engine::key::{Key, KeyHash, record_len};
 use skink_engine::position::Revision;
 use skink_engine::version::{ClusterVersion, Since};
 use thiserror::Error;
@@ -128,7 +128,10 @@ fn encode_large(commands: &[&Command], max_len: usize) -> Option<(Content, Bytes
 }
 
 fn content_of(payload: &[u8], digests: Digests) -> Content {
-    Content::Commands { payload_len: payload.len() as u32, payload_crc: crc32fast::hash(payload), digests }
+    // Batches without an admission, such as sweeps, write a tombstone for each key.
+    let keys = if let Digests::Keys(keys) = &digests { keys.len() } else { 0 };
+    let max_written = (plain_len(payload) as u64) + keys as u64 * record_len(1, 0);
+    Content::Commands { payload_len: payload.len() as u32, payload_crc: crc32fast::hash(payload), max_written, digests }
 }
 
 /// Why a payload cannot be decoded.
@@ -309,7 +312,7 @@ mod tests {
         {
             let payload = extend(Vec::new(), &(tag, 1_u32, [u32::MAX; 4]));
             let (payload_len, payload_crc) = (payload.len() as u32, crc32fast::hash(&payload));
-            let content = Content::Commands { payload_len, payload_crc, digests: Digests::Everything };
+            let content = Content::Commands { payload_len, payload_crc, max_written: 0, digests: Digests::Everything };
             let header = Header { id: BatchId { proxy: 1, incarnation: 1, sequence: 1 }, time_ms: 0, content };
             let fault = super::commands(&header, &payload.into(), |what| panic!("{what}")).unwrap_err();
             assert!(matches!(&fault, Fault::Incompatible(text) if text.contains(says)), "{fault}");

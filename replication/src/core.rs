@@ -40,7 +40,7 @@ impl Core {
     pub(crate) fn new(mut cx: Context, ordering: Ordering, progress: Progress) -> Core {
         cx.peers.clocks = Clocks::new(progress.time_ms);
         cx.compare_clocks(ordering.configuration());
-        let execution = Execution::new(progress, ordering.paxos.accepted());
+        let execution = Execution::new(&cx, progress, ordering.paxos.accepted());
         Core { cx, ordering, execution, is_increment_deferred: false }
     }
 

@@ -79,7 +79,7 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, EventClass, KeyspaceCommand};
+use skink_engine::command::{Action, Command, EventClass, KeyspaceCommand, WriteKind};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
 use skink_engine::key::{KeyBuf, SegmentId};
@@ -393,7 +393,7 @@ impl Node {
     }
 
     /// Sends this replica's disk space and memory to the peers that do not have them yet.
-    pub(crate) fn report_resources(&mut self, resources: Resources) {
+    pub fn report_resources(&mut self, resources: Resources) {
         self.core.cx.report_resources(resources);
     }
 
@@ -617,7 +617,7 @@ impl Node {
         if let Err(refusal) = upgrade::check_members(cx, ordering.configuration()) {
             return cx.emit(Output::Answer(reply, Err(refusal.into())));
         }
-        if let Err(fault) = cx.engine.disk_space().check_disk_space(true) {
+        if let Err(fault) = cx.engine.disk_space().check_disk_space(WriteKind::LogOnly) {
             return cx.emit(Output::Answer(reply, Err(Refusal::DiskFull(fault.to_string()).into())));
         }
         let batch = ordering.own_batch(cx, vec![Action::Finalize(cx.engine.supported_version()).into()]);
@@ -874,6 +874,22 @@ impl Node {
     /// [outstanding](Node::outstanding) until all its calls are answered.
     pub fn close_calls(&mut self) {
         self.scripts.close(&mut self.core.cx);
+    }
+
+    /// Makes the next cycle write the decided index to the WAL, and returns whether that is necessary. Call it before a
+    /// graceful shutdown: a repair from an older checkpoint can replay only the entries that the WAL shows as decided.
+    ///
+    /// # Errors
+    /// Returns disk faults other than a full disk.
+    pub fn record_decided(&mut self) -> Result<bool, Fault> {
+        let ordering = &mut self.core.ordering;
+        let is_due = !ordering.has_unread_wal()
+            && ordering.paxos.is_decided_unwritten()
+            && ordering.wal.has_space_for_frame()?;
+        if is_due {
+            ordering.paxos.write_decided();
+        }
+        Ok(is_due)
     }
 
     /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be

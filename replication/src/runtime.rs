@@ -86,7 +86,7 @@ use resources::ResourceMonitor;
 use responder::SharedTransport;
 use script_threads::{ScriptThreads, Setup};
 use skink_engine::backup::archive::{Extent, Mark};
-use skink_engine::command::{Demand, ReadTime};
+use skink_engine::command::{Demand, ReadTime, WriteKind};
 use skink_engine::directory::Directory;
 use skink_engine::engine::Engine;
 use skink_engine::engine::PinnedCut;
@@ -369,6 +369,7 @@ impl Replica {
         let connector = StartupConnector::begin(transport)?;
         let tail = options.recovery.uses_handoff().then_some(cluster::TAIL_WRITES);
         let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
+        engine.record_read_errors()?;
         engine.archive().set_retention(options.retention);
         shard::confirm(&engine, &options)?;
         let engine = Arc::new(engine);
@@ -517,8 +518,8 @@ impl Replica {
     ///
     /// # Errors
     /// [`Refusal::DiskFull`] if disk space is too low, or an earlier write is blocked on it.
-    pub fn admit(&self, only_deletes: bool) -> Result<(), Refusal> {
-        self.shared.admission.check_own_disk(only_deletes)?;
+    pub fn admit(&self, kind: WriteKind) -> Result<(), Refusal> {
+        self.shared.admission.check_own_disk(kind)?;
         self.check_not_stalled()
     }
 
@@ -712,7 +713,7 @@ impl Replica {
 
     /// Returns whether a read sent through the replicated log would block on disk space.
     pub fn lacks_disk_space(&self) -> bool {
-        self.shared.lacks_disk_space.load(Ordering::Relaxed) || self.admit(true).is_err()
+        self.shared.lacks_disk_space.load(Ordering::Relaxed) || self.admit(WriteKind::LogOnly).is_err()
     }
 
     /// Pins a snapshot between two batches, at the ordered time. `reply` is not called if the replica stops first.

@@ -383,20 +383,23 @@ impl Proxy {
                 if !commands.is_empty() && len + next_len > self.max_batch_len {
                     break;
                 }
-                let Some(next) = state.pending.pop_front() else { break };
+                let Some(mut next) = state.pending.pop_front() else { break };
                 len += next_len;
                 bytes += next.bytes;
                 until = next.request_time;
                 observers.extend(next.observer.map(|observer| (commands.len(), observer)));
                 if let Some(reservation) = next.reservation {
-                    reservation.add_to(&mut reservations);
+                    reservation.add_to_batch(&mut next.local.command, count, &mut reservations);
                 }
                 commands.push(next.local);
                 owners.push((next.owner, next.position));
             }
             state.pending_bytes -= bytes;
             let engine = self.replica.engine();
-            let (content, payload) = state.encoder.encode(&commands, |key| engine.store().hash(key));
+            let (mut content, payload) = state.encoder.encode(&commands, |key| engine.store().hash(key));
+            if let Some(reservations) = &reservations {
+                content.set_max_written(reservations.max_written());
+            }
             state.last_batch += 1;
             let number = state.last_batch;
             // Execute inline if this thread has nothing else to do until the batch completes.
@@ -411,7 +414,9 @@ impl Proxy {
             let outcomes = self.outcomes.clone();
             let batch = LocalBatch { proxy: self.id, commands, content, payload };
             let reply = Box::new(move |outcome: BatchOutcome| {
-                drop(reservations);
+                if let Some(reservations) = reservations {
+                    reservations.end(&outcome);
+                }
                 for (index, observer) in observers {
                     observer(outcome.as_ref().map(|replies| replies.get(index).unwrap_or(&Reply::Missing)));
                 }

@@ -65,6 +65,7 @@ tests:
       - {series: 'skink_alarm{name="clock_ahead"}', values: 1x5}
       - {series: 'skink_alarm{name="clock_skew"}', values: 1x5}
       - {series: 'skink_alarm{name="slow_disk"}', values: 1x5}
+      - {series: 'skink_alarm{name="member_unreached"}', values: 1x5}
       - {series: 'skink_alarm{name="low_disk"}', values: 1x5}
       - {series: 'skink_alarm{name="disk_full"}', values: 1x5}
       - {series: 'skink_alarm{name="majority_lost"}', values: 1x5}
@@ -84,6 +85,7 @@ tests:
           - {labels: '{alertname="SkinkClockAhead"}', value: 1}
           - {labels: '{alertname="SkinkClockSkew"}', value: 1}
           - {labels: '{alertname="SkinkDiskSlow"}', value: 1}
+          - {labels: '{alertname="SkinkMemberUnreached"}', value: 1}
           - {labels: '{alertname="SkinkDiskFull"}', value: 1}
           - {labels: '{alertname="SkinkConnectionsExhausted"}', value: 1}
           - {labels: '{alertname="SkinkUsersOutOfDate"}', value: 2}

@@ -99,6 +99,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is much slower than those of the other replicas."
           description: Check the disk and its IO limits, or replace it.
+      - alert: SkinkMemberUnreached
+        expr: skink_alarm{name="member_unreached"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Since its start, {{ $labels.instance }} has not reached a member that other replicas reach."
+          description: Check the addresses, DNS and firewalls of both replicas before you stop another.
       - alert: SkinkScriptStuck
         expr: skink_alarm{name="script_stuck"} == 1
         for: 1m

@@ -1,10 +1,15 @@
-//! A small private file system that a test can fill or stall. Mounting requires root.
+//! A small private file system that a test can fill, stall or damage. Mounting requires root.
 
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
+
+const BLOCK_LEN: usize = 4096;
+/// The smallest size that `mkfs.btrfs` accepts by default, rounded up, in MiB.
+const BTRFS_MB: u32 = 128;
 
 /// A small file system, which is unmounted on drop.
 pub struct SmallDisk {
@@ -47,14 +52,55 @@ impl SmallDisk {
     /// # Panics
     /// As [`SmallDisk::mount`].
     pub fn mount_image_in(parent: &Path, mb: u32) -> SmallDisk {
+        SmallDisk::mount_new_image(parent, mb, &["mkfs.ext4", "-q", "-F", "-m", "0"], "loop")
+    }
+
+    /// Returns whether the kernel supports [`SmallDisk::mount_with_checksums`].
+    pub fn has_checksums() -> bool {
+        std::fs::read_to_string("/proc/filesystems").is_ok_and(|names| names.contains("btrfs"))
+    }
+
+    /// Mounts a loopback btrfs file system, whose blocks can be [made unreadable](SmallDisk::make_unreadable).
+    ///
+    /// # Panics
+    /// As [`SmallDisk::mount`].
+    pub fn mount_with_checksums() -> SmallDisk {
+        let make = ["mkfs.btrfs", "--quiet", "--mixed", "--metadata", "single", "--data", "single"];
+        SmallDisk::mount_new_image(&std::env::temp_dir(), BTRFS_MB, &make, "loop,max_inline=0")
+    }
+
+    /// Makes reads of the block at `offset` fail with `EIO`, as for a bad sector. No process may have the file mapped.
+    ///
+    /// # Panics
+    /// Panics unless the disk has checksums and the file has such a block.
+    pub fn make_unreadable(&self, path: &Path, offset: usize) {
+        let file = File::options().read(true).write(true).open(path).expect("the file is there");
+        // Random bytes reveal where the block is on the device.
+        let (start, mut marker) = ((offset / BLOCK_LEN * BLOCK_LEN) as u64, [0; 16]);
+        rand::Rng::fill_bytes(&mut rand::rng(), &mut marker);
+        file.write_all_at(&marker, start).and_then(|()| file.sync_all()).expect("a write");
+        let path = self.folder.path().join("image");
+        let image = File::options().read(true).write(true).open(path).expect("the disk has an image");
+        let has_marker = |at: &u64| {
+            let mut bytes = [0; 16];
+            image.read_exact_at(&mut bytes, *at).is_ok() && bytes == marker
+        };
+        let at =
+            (0..u64::from(BTRFS_MB) << 20).step_by(BLOCK_LEN).find(has_marker).expect("the block is on the device");
+        image.write_all_at(&[!marker[0]], at).expect("a write");
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the cache is dropped");
+        assert!(file.read_exact_at(&mut marker, start).is_err(), "the block is still readable");
+    }
+
+    fn mount_new_image(parent: &Path, mb: u32, make: &[&str], options: &str) -> SmallDisk {
         let folder = tempfile::tempdir_in(parent).expect("a folder for the disk");
         let image = folder.path().join("image");
         let file = File::create(&image).expect("a file in a new folder");
         file.set_len(u64::from(mb) << 20).expect("a file with a hole");
         let image = image.to_str().expect("a temporary path is text");
-        let made = Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", image]).stdin(Stdio::null()).output();
+        let made = Command::new(make[0]).args(&make[1..]).arg(image).stdin(Stdio::null()).output();
         assert!(made.as_ref().is_ok_and(|output| output.status.success()), "cannot create a file system: {made:?}");
-        Self::mount_in(folder, &["-o", "loop", image])
+        Self::mount_in(folder, &["-o", options, image])
     }
 
     fn mount_in(folder: TempDir, arguments: &[&str]) -> SmallDisk {
@@ -84,7 +130,7 @@ impl SmallDisk {
     /// Panics if the file cannot be created.
     pub fn put(&self, name: &str, len: usize) {
         let mut file = File::create(self.path(name)).expect("an empty file needs no space");
-        let block = [7; 4096];
+        let block = [7; BLOCK_LEN];
         for _ in 0..len / block.len() {
             if file.write_all(&block).is_err() {
                 return;

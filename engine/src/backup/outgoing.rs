@@ -139,7 +139,7 @@ impl Outgoing {
             Opened::Span(span) if offset < span.len => {
                 let (path, file) = files::open(self.environment.disk.as_ref(), span.path.clone())?;
                 let mut bytes = vec![0; (span.len - offset).min(BLOCK_LEN).min(len as u64) as usize];
-                file.read_exact_at(&mut bytes, offset).map_err(Fault::io("reading", &path))?;
+                file.read_exact_at(&mut bytes, offset).map_err(Fault::reading(&path))?;
                 Ok(bytes)
             }
             Opened::Span(span) => Err(Fault::Refused(format!("{} has no byte {offset}", span.name()))),

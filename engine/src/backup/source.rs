@@ -51,7 +51,7 @@ impl BackupFolder {
     pub(crate) fn check_lengths(&self, manifest: &Manifest) -> Result<(), Fault> {
         for (id, cut) in manifest.files() {
             let (path, file) = self.open_segment(id, &cut)?;
-            let len = file.len().map_err(Fault::io("reading", &path))?;
+            let len = file.len().map_err(Fault::reading(&path))?;
             if len < cut.length {
                 return Err(too_short(&path, len, cut.length));
             }
@@ -123,7 +123,7 @@ fn read_manifest(environment: &Environment, folder: &Path) -> Result<Manifest, F
                 Ok(_) => format!("{shown} holds no MANIFEST: it is not a backup, or the copy is incomplete"),
             }));
         }
-        result => result.map_err(Fault::io("reading", &path))?,
+        result => result.map_err(Fault::reading(&path))?,
     };
     let manifest = Manifest::read(disk, folder)?;
     check_manifest(&manifest, &path)?;

@@ -129,7 +129,8 @@ fn look(environment: &Environment, root: &Path, progress: &dyn Fn(u64, u64)) -> 
     note(directory.check_folders(environment), &mut report)?;
     note(names::check(environment, &directory), &mut report)?;
     report.incoming = incoming_bytes(environment, &directory);
-    note(Catalog::read_only(environment, &directory.catalog()), &mut report)?;
+    note(directory.verify_format(environment), &mut report)?;
+    note(Catalog::verify(environment, &directory.catalog()), &mut report)?;
     let lazy_restore = note(lazy_restore_of(environment, &directory), &mut report)?.flatten();
     verify_archive(environment, &directory.archive(), &mut report)?;
     let checkpoints = directory.checkpoints();

@@ -94,13 +94,12 @@ impl Images {
     /// indexed.
     pub(crate) fn prepare_for_compaction(&self, index: usize) -> Result<(), Fault> {
         let Some(cut) = self.store.generations().awaited_cut(index) else { return Ok(()) };
-        self.build_for_cut(index, &cut)?;
-        self.has_image_for(index, &cut).map(drop)
+        self.build_for_cut(index, &cut)
     }
 
-    fn has_image_for(&self, index: usize, cut: &SegmentCut) -> Result<bool, Fault> {
+    fn has_image_for(&self, index: usize, cut: &SegmentCut) -> bool {
         let _one_at_a_time = self.imaging.lock();
-        Ok(self.store.layout().has_left_image(index, cut) || self.store.segments()[index].has_image_for(cut)?)
+        self.store.layout().has_left_image(index, cut) || self.store.segments()[index].has_image_for(cut)
     }
 
     /// Links each segment's best image that does not extend beyond the cut, and syncs the new ones so that a backup
@@ -119,7 +118,7 @@ impl Images {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
                 result => result.map(|()| true).map_err(Fault::io("linking", &from.join(&name))),
             };
-            if self.has_image_for(id.index(), &cut)? && link(&self.store.place().images)? {
+            if self.has_image_for(id.index(), &cut) && link(&self.store.place().images)? {
                 group.open(folder.join(&name), Open::Read)?;
                 linked.new.push((id, cut));
                 linked.all.insert(id);

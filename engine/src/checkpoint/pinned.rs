@@ -98,9 +98,9 @@ impl PinnedCheckpoint {
         match file.read_exact_at(&mut bytes, offset) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(too_short(&path, file.len().map_err(Fault::io("reading", &path))?, cut.length))
+                Err(too_short(&path, file.len().map_err(Fault::reading(&path))?, cut.length))
             }
-            Err(error) => Err(Fault::io("reading", &path)(error)),
+            Err(error) => Err(Fault::reading(&path)(error)),
         }
     }
 

@@ -10,6 +10,7 @@
 use super::{Checkpoints, PinnedCheckpoint, quick_check};
 use crate::directory::manifest::Manifest;
 use crate::directory::names;
+use crate::env::read_errors::MARKER_PREFIX;
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
@@ -25,10 +26,7 @@ pub(crate) fn lost_as_corrupt(fault: Fault) -> Fault {
         Fault::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
             Fault::corrupt(&path, 0, "the file is missing")
         }
-        Fault::Io { ref path, ref source, .. } if fault.is_lost_data() => {
-            Fault::corrupt(path, 0, format!("the disk cannot read it: {source}"))
-        }
-        fault => fault,
+        fault => fault.unreadable_as_corrupt(),
     }
 }
 
@@ -112,6 +110,39 @@ impl Checkpoints {
         // Startup prefers this name. In a copy of a data directory, it may belong to another file.
         let current = place.folder.join(&name);
         if disk.metadata(&current).is_ok() { verify(&current) } else { Ok(()) }
+    }
+
+    /// Verifies, at startup, the files that an earlier process [could not read](crate::env::read_errors) through their
+    /// mappings. Returns the corruption of each such segment. Index images are removed, because they can be rebuilt.
+    pub(crate) fn verify_unreadable(&self) -> Result<Vec<Fault>, Fault> {
+        let (disk, folder) = (self.data.disk(), self.data.directory.catalog());
+        let mut faults = Vec::new();
+        for marker in disk.list(&folder).unwrap_or_default() {
+            let Some(name) = marker.strip_prefix(MARKER_PREFIX) else { continue };
+            let numbers = names::numbers_of_segment(&name.replace(".idx", ".seg"));
+            let verified = match numbers.and_then(|(index, _)| self.store.segments().get(index)) {
+                Some(segment) if name.ends_with(".idx") => self.remove_unreadable_image(segment.id(), name),
+                Some(segment) => self.verify_segment(self.last_checkpoint(), segment.id()),
+                None => Ok(()),
+            };
+            match verified {
+                // The marker stays until a start finds the segment repaired.
+                Err(fault) if fault.is_lost_data() => faults.push(lost_as_corrupt(fault)),
+                result => result.and_then(|()| files::remove_incrementally(disk, &folder.join(&marker)))?,
+            }
+        }
+        Ok(faults)
+    }
+
+    fn remove_unreadable_image(&self, id: SegmentId, name: &str) -> Result<(), Fault> {
+        for (_, folder) in self.retained_checkpoints() {
+            files::remove_incrementally(self.data.disk(), &folder.join(name))?;
+            self.store
+                .place()
+                .image_repairs
+                .request(id, Fault::corrupt(&folder.join(name), 0, "the disk cannot read it"));
+        }
+        Ok(())
     }
 
     /// Makes a segment empty, so that a hand-off can refill it. Its file stays until the next checkpoint. No command

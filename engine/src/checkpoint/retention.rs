@@ -32,6 +32,8 @@ pub(super) struct RetainedCheckpoint {
     pub(super) folder: Arc<CheckpointFolder>,
     pub(super) log_position: LogPosition,
     pub(super) segments: Arc<Vec<SegmentCut>>,
+    /// See [`Manifest::is_shared`].
+    pub(super) is_shared: bool,
 }
 
 impl RetainedCheckpoint {
@@ -41,6 +43,7 @@ impl RetainedCheckpoint {
             folder: CheckpointFolder::new(folder),
             log_position: manifest.log_position,
             segments: Arc::new(manifest.segments.clone()),
+            is_shared: manifest.is_shared,
         }
     }
 }
@@ -96,8 +99,6 @@ pub(crate) struct Retention {
     data: Arc<OpenDirectory>,
     /// The retained checkpoints, oldest first.
     checkpoints: Vec<RetainedCheckpoint>,
-    /// The newest checkpoint of this process that the other replicas have taken too.
-    shared: Option<Instance>,
     holds: Holds,
     /// Checkpoints that were unreadable at startup. They stay until startup is certain to succeed without them.
     unreadable: Vec<PathBuf>,
@@ -159,7 +160,6 @@ impl Retention {
         let retention = Retention {
             data: Arc::clone(data),
             checkpoints: kept,
-            shared: None,
             holds,
             unreadable,
             retired_count: retired.iter().filter_map(|folder| retired_number(folder)).max().unwrap_or(0),
@@ -210,11 +210,6 @@ impl Retention {
     pub(super) fn insert(&mut self, folder: PathBuf, manifest: &Manifest) {
         let at = self.checkpoints.partition_point(|checkpoint| checkpoint.instance < manifest.instance);
         self.checkpoints.insert(at, RetainedCheckpoint::new(folder, manifest));
-    }
-
-    /// Records that the other replicas have a checkpoint at `instance` too.
-    pub(super) fn note_shared(&mut self, instance: Instance) {
-        self.shared = Some(instance);
     }
 
     /// Commits a new checkpoint by durably renaming its folder. An existing checkpoint at the same instance is
@@ -268,7 +263,7 @@ impl Retention {
     /// Retires the checkpoints between the shared one and the newest. The shared one is the better fallback, because
     /// the other replicas can replace its segments.
     pub(super) fn retire_unshared(&mut self) -> Result<(), Fault> {
-        while self.checkpoints.len() > 2 && Some(self.checkpoints[0].instance) == self.shared {
+        while self.checkpoints.len() > 2 && self.checkpoints.iter().rposition(|it| it.is_shared) == Some(0) {
             self.retire_unless_held(1)?;
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::env::{Disk, DiskFile, Environment, Open};
 use crate::error::Fault;
 use crate::files;
 use crate::files::page::PAGE_LEN;
-use crate::key::{Generation, SegmentId};
+use crate::key::{FileId, Generation, SegmentId};
 use crate::pacing::disk_space::DiskSpace;
 use crate::pacing::writeback::DiskCache;
 use crate::position::{Instance, LogPosition};
@@ -112,8 +112,8 @@ impl CheckpointReceiver {
     }
 
     /// Starts receiving one segment of a peer's checkpoint, to [replace](CheckpointReceiver::replace_segment) that of
-    /// the local checkpoint at the same `instance`. The peer's file has `generation`, and `length` bytes. Its records
-    /// must add up to the totals in the local manifest (S3).
+    /// the local checkpoint at the same `instance`. The peer's file has `generation`, the id `file`, and `length`
+    /// bytes. Its records must add up to the totals in the local manifest (S3).
     ///
     /// # Errors
     /// Those of [`CheckpointReceiver::begin_incoming`]. [`Fault::Superseded`] means that there is no such checkpoint.
@@ -122,11 +122,17 @@ impl CheckpointReceiver {
         instance: Instance,
         id: SegmentId,
         generation: Generation,
+        file: FileId,
         length: u64,
+        pointer_sum: u64,
     ) -> Result<Incoming, Fault> {
         let mut manifest = self.checkpoints.manifest_at(instance)?;
         for (index, cut) in manifest.segments.iter_mut().enumerate() {
-            *cut = if index == id.index() { SegmentCut { generation, length, ..*cut } } else { SegmentCut::default() };
+            *cut = if index == id.index() {
+                SegmentCut { generation, file, length, pointer_sum, ..*cut }
+            } else {
+                SegmentCut::default()
+            };
         }
         self.check_incoming(&manifest)?;
         self.begin(manifest)
@@ -256,7 +262,7 @@ impl Incoming {
         let in_header = (PAGE_LEN as u64).saturating_sub(offset).min(bytes.len() as u64) as usize;
         let (header, body) = bytes.split_at(in_header);
         if !header.is_empty() {
-            let expected = self.place.header_page(segment, self.donor_generations[segment.index()]);
+            let expected = self.place.header_page(segment, self.donor_generations[segment.index()], cut.file);
             if expected[offset as usize..][..in_header] != *header {
                 return refuse("header mismatch");
             }
@@ -305,7 +311,7 @@ impl Incoming {
         }
         let file = disk.open(path, Open::CreateNew)?;
         file.allocate(cut.length)?;
-        file.write_all_at(&self.place.header_page(segment, cut.generation), 0)?;
+        file.write_all_at(&self.place.header_page(segment, cut.generation, cut.file), 0)?;
         Ok(file)
     }
 

@@ -178,6 +178,8 @@ impl Checkpoints {
             time_ms: cut.time_ms,
             log_position: cut.log_position,
             is_clean_stop,
+            // A local checkpoint may replace the shared one, if nothing has been executed since.
+            is_shared: cut.is_shared || retention.at(cut.instance).is_some_and(|replaced| replaced.is_shared),
             proxies: cut.proxies.clone(),
             segments: cut.segments.clone(),
             ordering: cut.ordering.clone(),
@@ -189,13 +191,11 @@ impl Checkpoints {
         self.write_folder(&mut retention, &folder, &manifest, previous.as_deref())?;
         *self.store.place().checkpoint.lock() = Some(folder.clone());
         retention.insert(folder, &manifest);
-        if cut.is_shared {
-            retention.note_shared(cut.instance);
-        }
         self.store.layout().complete_cuts(cut.instance);
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
         drop(retention);
         self.apply_retention(cut.replaced, &mut || turns.end_step())?;
+        self.written_at_checkpoint.store(self.store.written_bytes(), Ordering::Relaxed);
         Ok(CheckpointInfo::new(&manifest, new_bytes, self.data.now().saturating_sub(started)))
     }
 

@@ -6,7 +6,10 @@ pub(super) mod demand;
 use super::family::delivery::Slot;
 use super::sizes::CHUNK_LEN;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
-use super::{Command, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN, Pattern, RangeQuery};
+use super::{
+    Action, Command, DatabaseCommand, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_REPLY_LEN, MAX_WORK, MAX_WRITTEN_LEN,
+    Pattern, RangeQuery, StringCommand,
+};
 use crate::key::{Key, Space};
 use crate::version::Since;
 use bytes::Bytes;
@@ -99,6 +102,59 @@ pub enum Usage {
     Delete,
     /// Like [`Usage::Update`], but can only shrink the state.
     Take,
+}
+
+/// What a write does to the amount of data. Earlier kinds may use more of the disk's
+/// [reserve](crate::engine::DiskSpace), because they lead to free space.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WriteKind {
+    /// It needs no compaction and almost no records: `FLUSHALL`, or a script that only reads.
+    LogOnly,
+    /// It cannot add data.
+    Remove,
+    /// It takes or removes elements of a collection and also adds data, as a worker of a job queue does. Or it sets an
+    /// expiry, which copies the value.
+    Consume,
+    /// Any other write.
+    #[default]
+    Add,
+}
+
+impl WriteKind {
+    /// All kinds, in order.
+    pub const ALL: [WriteKind; 4] = [WriteKind::LogOnly, WriteKind::Remove, WriteKind::Consume, WriteKind::Add];
+
+    /// Returns the kind of a write that also has a command which [consumes](Action::consumes), if `consumes` is set.
+    pub(super) fn with_consumer(self, consumes: bool) -> WriteKind {
+        if consumes { self.min(WriteKind::Consume) } else { self }
+    }
+}
+
+impl Action {
+    /// Returns its kind, apart from what it [consumes](Action::consumes).
+    #[inline]
+    pub(super) fn write_kind(&self) -> WriteKind {
+        match self {
+            Action::Database(DatabaseCommand::FlushAll) => WriteKind::LogOnly,
+            Action::Keyspace(KeyspaceCommand::SetExpiry { .. })
+            | Action::String(StringCommand::ReadAndExpire { .. }) => WriteKind::Consume,
+            _ if self.examine(|it| it.effect().may_grow()) => WriteKind::Add,
+            _ => WriteKind::Remove,
+        }
+    }
+
+    /// Returns whether it takes or removes elements of a collection, or delivers the entries of a stream.
+    #[inline]
+    pub(super) fn consumes(&self) -> bool {
+        let usage = || self.examine(|it| it.usage);
+        match self {
+            Action::List(_) | Action::Set(_) | Action::SortedSet(_) | Action::Hash(_) => {
+                matches!(usage(), Usage::Take | Usage::Delete)
+            }
+            Action::Stream(_) => matches!(usage(), Usage::Take | Usage::Delete | Usage::Update),
+            _ => false,
+        }
+    }
 }
 
 /// How a command touches a key.
@@ -344,9 +400,10 @@ impl Command {
         self.parts().iter().all(|part| part.action.examine(|it| it.effect().access() == Access::Read))
     }
 
-    /// Returns whether the command cannot grow the state. Such commands are accepted on a nearly full disk.
-    pub fn only_deletes(&self) -> bool {
-        !self.parts().iter().any(|part| part.action.examine(|it| it.effect().may_grow()))
+    /// Returns what the command does to the amount of data.
+    pub fn write_kind(&self) -> WriteKind {
+        let kind = self.parts().iter().map(|part| part.action.write_kind()).fold(WriteKind::LogOnly, Ord::max);
+        kind.with_consumer(kind == WriteKind::Add && self.parts().iter().any(|part| part.action.consumes()))
     }
 
     /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.

@@ -31,7 +31,7 @@ use super::{
     Message, OpenTrees, Publish, Reply, Stored, TreeId, View,
 };
 use crate::error::Fault;
-use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
 use crate::position::Revision;
 use budget::{Allowance, Budget};
 use bytes::Bytes;
@@ -63,6 +63,16 @@ pub enum Effect {
 }
 
 impl Effect {
+    /// Returns the bytes of its record.
+    #[inline]
+    pub(crate) fn record_len(&self) -> u64 {
+        match self {
+            Effect::Put { key, value, .. } => record_len(key.name.len(), value.len()),
+            Effect::Delete { key } => record_len(key.name.len(), 0),
+            Effect::Flush => 0,
+        }
+    }
+
     /// Returns the key that it changes, unless it is a flush.
     #[inline]
     pub(crate) fn key(&self) -> Option<&KeyBuf> {
@@ -163,7 +173,7 @@ pub(super) fn evaluate_within(
     budget: &mut Budget,
     trees: Option<&mut OpenTrees>,
 ) -> Result<Outcome, Fault> {
-    match (command.check_keys_up_to(budget.max_keys()), &command.action) {
+    let mut result = match (command.check_keys_up_to(budget.max_keys()), &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
         (Ok(()), Action::Transaction(transaction)) => {
             transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
@@ -177,6 +187,27 @@ pub(super) fn evaluate_within(
             },
         }),
         (Ok(()), _) => evaluate_part(command, view, context, budget, trees),
+    };
+    if let Some(limit) = command.max_written.map(|limit| u64::from(limit.get()))
+        && budget.records_len() > limit
+        && let Ok(outcome) = &mut result
+    {
+        enforce_reservation(command, budget, limit, outcome);
+    }
+    result
+}
+
+/// Cancels a command whose records exceed `limit` bytes.
+#[cold]
+fn enforce_reservation(command: &Command, budget: &Budget, limit: u64, outcome: &mut Outcome) {
+    // A transaction pays for every change to a record, but writes only the last. In a run, the effects of a single
+    // command are incomplete.
+    let needed = match command.is_transaction() {
+        true => outcome.effects.iter().map(Effect::record_len).sum(),
+        false => budget.records_len(),
+    };
+    if needed > limit && !outcome.reply.is_failure() {
+        *outcome = Outcome::without_effect(Reply::Failed(CommandError::OverReservation { needed }));
     }
 }
 

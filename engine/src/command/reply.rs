@@ -196,6 +196,15 @@ pub enum CommandError {
         /// Its value.
         max: u64,
     },
+    /// The write needs more than its [limit](super::Command::max_written).
+    #[error(
+        "the write needs {needed} bytes of disk space, which is more than was reserved for it, so it had no effect; \
+         another client may have enlarged its keys; try again"
+    )]
+    OverReservation {
+        /// The bytes of its records.
+        needed: u64,
+    },
     /// CREATE of a key that exists.
     #[error("the key already exists; use UPDATE to change it")]
     KeyExists,
@@ -303,6 +312,7 @@ impl CommandError {
             CommandError::KeyMissing => "NOTFOUND",
             CommandError::ConditionFailed { .. } => "CONDITIONFAILED",
             CommandError::ReplyLost => "UNCERTAIN",
+            CommandError::OverReservation { .. } => "DISKFULL",
             CommandError::NoGroup(_) => "NOGROUP",
             CommandError::GroupExists => "BUSYGROUP",
             CommandError::Inactive => "CLUSTERDOWN",

@@ -104,6 +104,7 @@ pub(super) fn create(
         time_ms: 0,
         log_position: LogPosition::ZERO,
         is_clean_stop: true,
+        is_shared: false,
         proxies: Vec::new(),
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
@@ -166,7 +167,7 @@ pub(crate) fn make(
     disk.sync_folder(&directory.checkpoints()).map_err(Fault::sync(&directory.checkpoints()))?;
     fill(&folder, &mut manifest)?;
     // The new WAL is empty, whatever position the source checkpoint had.
-    let manifest = Manifest { log_position: writer.durable(), is_clean_stop: true, ..manifest };
+    let manifest = Manifest { log_position: writer.durable(), is_clean_stop: true, is_shared: false, ..manifest };
     files::write_atomically(disk, &Manifest::path(&folder), &manifest.encode())?;
     if stage == Stage::BeingRestored {
         // This adds an entry to the WAL's sidecar index, so the first startup need not scan the whole file.

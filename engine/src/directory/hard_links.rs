@@ -23,10 +23,11 @@ pub(super) fn is_linked(disk: &dyn Disk, path: &Path) -> bool {
 }
 
 /// Replaces the files that are written in place with private copies, if the directory shares them with another one.
-/// Otherwise this costs one `stat`. `FORMAT` is replaced last, so an interrupted attempt is repeated by the next start.
+/// Otherwise this costs two `stat` calls. `FORMAT` is replaced last, so an interrupted attempt is repeated by the next
+/// start.
 pub(super) fn unshare(environment: &Environment, directory: &Directory, format: &Format) -> Result<(), Fault> {
     let (disk, root) = (environment.disk.as_ref(), directory.root());
-    if !is_linked(disk, &directory.format()) {
+    if !is_linked(disk, &directory.format()) && !is_linked(disk, &directory.format_copy()) {
         return Ok(());
     }
     let mut shared = written_in_place(disk, directory)?;

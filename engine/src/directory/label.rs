@@ -31,7 +31,7 @@ pub fn read(environment: &Environment, root: &Path) -> Result<Option<Vec<u8>>, F
     match environment.disk.read(&path, MAX_LEN) {
         Ok(bytes) => page::decode(MAGIC, &bytes).map(Some).map_err(|error| error.into_fault(&path)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Fault::io("reading", &path)(error)),
+        Err(error) => Err(Fault::reading(&path)(error)),
     }
 }
 

@@ -81,6 +81,8 @@ pub struct Manifest {
     /// Whether a graceful shutdown wrote this checkpoint, so that the WAL ended at `log_position`. The WAL may have
     /// grown since, so startup does not rely on this.
     pub is_clean_stop: bool,
+    /// Whether the other replicas have taken a checkpoint at this instance too, so that they can repair it.
+    pub is_shared: bool,
     /// The deduplication window.
     pub proxies: Vec<ProxyPosition>,
     /// The cut of each segment, indexed by segment number.
@@ -131,7 +133,7 @@ impl Manifest {
     /// Returns the names that [`Manifest::encode_with_parts`] put in a folder's manifest, if it is intact and has any.
     pub(crate) fn read_parts(disk: &dyn Disk, folder: &Path) -> Result<Vec<String>, Fault> {
         let path = Manifest::path(folder);
-        let bytes = disk.read(&path, MAX_LEN).map_err(Fault::io("reading", &path))?;
+        let bytes = disk.read(&path, MAX_LEN).map_err(Fault::reading(&path))?;
         Ok(Manifest::decode_with_tail(&bytes).map(|(_, parts)| parts).unwrap_or_default())
     }
 
@@ -144,7 +146,7 @@ impl Manifest {
         let bytes = disk.read(&path, MAX_LEN).map_err(|error| match error.kind() {
             // A checkpoint folder gets its final name only after the manifest is written, so this is corruption.
             std::io::ErrorKind::NotFound => Fault::corrupt(&path, 0, "the file is missing"),
-            _ => Fault::io("reading", &path)(error),
+            _ => Fault::reading(&path)(error),
         })?;
         Manifest::decode_with_tail(&bytes).map(|(manifest, ())| manifest).map_err(|error| error.into_fault(&path))
     }
@@ -213,6 +215,7 @@ mod tests {
             time_ms: 5,
             log_position: LogPosition::new(6),
             is_clean_stop: false,
+            is_shared: false,
             proxies: Vec::new(),
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,

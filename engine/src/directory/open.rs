@@ -73,6 +73,7 @@ impl OpenDirectory {
                 // Detect foreign files now rather than when WAL files are removed.
                 log_files.list()?;
                 hard_links::unshare(&environment, &directory, &format)?;
+                directory.repair_format(&environment, &format)?;
                 (format, Arc::new(log_files), None)
             }
             _ => {
@@ -151,6 +152,7 @@ pub(crate) fn place(environment: &Environment, directory: &Directory, shape: &Sh
         images: Arc::new(directory.images()),
         checkpoint: Arc::default(),
         image_repairs: Arc::default(),
+        reserved_bytes: Arc::default(),
         backup_backed: Arc::default(),
         seed: shape.seed,
         segments: shape.segments,

@@ -11,7 +11,7 @@
 //! Before the commit, the directory is unchanged. After it, the directory cannot be opened until it starts over.
 //! The event history and the archive stay in place: neither belongs to one incarnation of a replica.
 
-use super::{Directory, Format, HOLDS, LAZY_RESTORE, Stage, WAL_INDEX, label};
+use super::{Directory, Format, HOLDS, LAZY_RESTORE, Stage, WAL_INDEX, catalog, label, manifest};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
@@ -103,6 +103,24 @@ impl Directory {
         Ok(Some(copy))
     }
 
+    /// Removes all segment files and index images, to make space for setting the rest aside. The caller must hold the
+    /// lock, and other replicas must have the state.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub fn discard_segments(&self, environment: &Environment) -> Result<(), Fault> {
+        let disk = environment.disk.as_ref();
+        self.remove_put_aside(environment)?;
+        let checkpoints = disk.list(&self.checkpoints()).unwrap_or_default();
+        let checkpoints = checkpoints.iter().map(|name| self.checkpoints().join(name));
+        for folder in checkpoints.chain([self.segments(), self.images(), self.incoming()]) {
+            for name in disk.list(&folder).unwrap_or_default().iter().filter(|name| *name != manifest::NAME) {
+                files::remove_incrementally(disk, &folder.join(name))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Creates a copy with the small files, which this directory needs too.
     fn begin_copy(&self, environment: &Environment, copy: &Directory) -> Result<(), Fault> {
         let disk = environment.disk.as_ref();
@@ -110,9 +128,14 @@ impl Directory {
         for folder in [self.catalog(), self.checkpoints(), copy.root.clone(), copy.catalog()] {
             files::ensure_folder(disk, &folder)?;
         }
-        for name in [label::NAME, "catalog/facts"] {
+        let facts = catalog::FILES.map(|name| Path::new("catalog").join(name));
+        for name in facts.iter().map(PathBuf::as_path).chain([Path::new(label::NAME)]) {
             if exists(disk, &self.root.join(name))? {
-                files::copy(disk, &files::open(disk, self.root.join(name))?, &copy.root.join(name))?;
+                match files::copy(disk, &files::open(disk, self.root.join(name))?, &copy.root.join(name)) {
+                    // An unreadable label may be the reason for the rebuild.
+                    Err(fault) if fault.is_lost_data() => files::remove_tree(disk, &copy.root.join(name))?,
+                    result => drop(result?),
+                }
             }
         }
         sync_folder(disk, &copy.catalog())?;
@@ -139,6 +162,7 @@ impl Directory {
         let disk = environment.disk.as_ref();
         for copy in self.copy_folders() {
             // What an interruption leaves must not look like a data directory.
+            files::remove_tree(disk, &copy.format_copy())?;
             files::remove_tree(disk, &copy.format())?;
             files::remove_tree(disk, &copy.root)?;
         }

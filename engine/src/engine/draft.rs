@@ -7,7 +7,7 @@ mod tests;
 use super::Engine;
 use crate::command::{
     Command, CommandError, Context, Flush, Footprint, Guard, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, MAX_WORK, Reply,
-    Stepwise,
+    Stepwise, WriteKind,
 };
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::error::Fault;
@@ -84,9 +84,9 @@ impl Draft {
         self.steps.records_len()
     }
 
-    /// Returns whether no write of the open transaction can grow the state.
-    pub fn only_deletes(&self) -> bool {
-        self.steps.only_deletes()
+    /// Returns what the open transaction does to the amount of data.
+    pub fn write_kind(&self) -> WriteKind {
+        self.steps.write_kind()
     }
 
     /// Returns the context in which the open transaction will execute.

@@ -31,7 +31,7 @@ pub struct Opened {
     pub log: LogScan,
     /// A writer positioned at the end of the WAL.
     pub writer: LogWriter,
-    /// A fault for each segment file that is missing. The caller must discard those segments, or give up.
+    /// A fault for each segment file that is missing or unreadable. The caller must discard those segments, or give up.
     pub missing: Vec<Fault>,
 }
 
@@ -43,8 +43,8 @@ impl Opened {
     pub fn check_complete(&self) -> Result<(), Fault> {
         let Some(fault) = self.missing.first() else { return Ok(()) };
         Err(Fault::Refused(format!(
-            "{fault}: the data directory was partly deleted; restore it from a backup, or save the rest with `skink \
-             restore --accept-data-loss`"
+            "{fault}: the data directory was partly deleted or is damaged; restore it from a backup, or save the rest \
+             with `skink restore --accept-data-loss`"
         )))
     }
 }
@@ -83,6 +83,17 @@ impl Engine {
         Engine::load(data.place(), data, writer, writes)
     }
 
+    /// Makes this process record a mapped file that the disk cannot read before it ends, so that the next start
+    /// verifies it. This installs a handler for SIGBUS, and works for one engine per process.
+    ///
+    /// # Errors
+    /// Those of [`Engine::catalog`].
+    pub fn record_read_errors(&self) -> Result<(), Fault> {
+        self.catalog()?;
+        crate::env::read_errors::record_in(&self.directory().catalog());
+        Ok(())
+    }
+
     /// Loads the newest checkpoint and scans the WAL. `writer` is that of a WAL that was just created.
     pub(super) fn load(
         place: Place,
@@ -105,7 +116,7 @@ impl Engine {
         let limits = environment.disk.limits();
         limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
         let place = Place { backup_backed: Arc::new(backup_backed), checkpoint: Arc::new(Mutex::new(newest)), ..place };
-        let (mut obsolete_files, missing) = reconcile_segments(&place, &manifest, &directory.segments_aside())?;
+        let (mut obsolete_files, mut missing) = reconcile_segments(&place, &manifest, &directory.segments_aside())?;
         let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("inspecting", directory.root()))?;
         let borrowed: u64 = manifest
             .files()
@@ -149,6 +160,7 @@ impl Engine {
             writeback.clone(),
             retention,
         ));
+        missing.extend(checkpoints.verify_unreadable()?);
         let cache = writeback.disk_cache();
         let receiver =
             CheckpointReceiver::new(data.clone(), store.clone(), space.clone(), cache.clone(), checkpoints.clone());

@@ -501,6 +501,7 @@ fn unusable_directory_is_rejected_with_advice() {
     std::fs::create_dir(root.join("log")).unwrap();
     assert!(refusal(&root).contains("missing"));
     std::fs::remove_file(root.join("FORMAT")).unwrap();
+    std::fs::remove_file(root.join("FORMAT.copy")).unwrap();
     assert!(refusal(&root).contains("partly deleted"));
     assert!(refusal(&folder.path().join("data/LOCK")).contains("not a folder"));
 }

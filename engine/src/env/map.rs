@@ -17,8 +17,8 @@
 //! if the data fits in memory. If it does not, those pages only evict others, so a file that has outgrown its
 //! [share of the cache](Appender::set_cache_share) is read page by page, except during a [`ReadAround`].
 //!
-//! External truncation of a mapped file is fail-stop: the kernel kills the process with SIGBUS
-//! (`docs/guide/disaster-recovery.md`).
+//! External truncation of a mapped file is fail-stop, and so is a read error: the process ends with SIGBUS, after
+//! [recording the file](super::read_errors).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
 mod growth;
@@ -181,10 +181,30 @@ pub(super) fn trim_heap() {
     };
 }
 
+/// Installs a handler for SIGBUS that [records](super::read_errors::record) the address, and then ends the process.
+pub(super) fn handle_bus_errors() {
+    extern "C" fn handle(signal: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+        // SAFETY: with `SA_SIGINFO`, the kernel passes a valid pointer. The address is only compared.
+        super::read_errors::record(unsafe { (*info).si_addr() }.addr());
+        // SAFETY: both calls are allowed in a signal handler. The signal is delivered again when this one returns.
+        unsafe {
+            libc::signal(signal, libc::SIG_DFL);
+            libc::raise(signal);
+        }
+    }
+    // SAFETY: zeros are a valid `sigaction` with an empty mask, and the handler has the signature that its flag
+    // demands. It makes only system calls. A stack overflow raises SIGSEGV, whose handler stays.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        (action.sa_sigaction, action.sa_flags) = (handle as *const () as usize, libc::SA_SIGINFO);
+        libc::sigaction(libc::SIGBUS, &action, std::ptr::null_mut());
+    }
+}
+
 /// Bounds on how far a file grows ahead of its tail.
 const GROW_MIN: u64 = 64 << 10;
 const GROW_MAX: u64 = 1 << 20;
-/// A file grows ahead by at most the free disk space divided by this.
+/// A file grows ahead by at most the free disk space that is not reserved, divided by this.
 const GROW_PARTS: u64 = 1024;
 
 /// The single writer of a mapped file.
@@ -210,6 +230,8 @@ pub struct Appender {
     growth: Growth,
     /// The length up to which the file can expect to stay in the page cache.
     cache_share: u64,
+    /// The free bytes of the disk that it must not use to grow ahead.
+    reserved_bytes: Arc<AtomicU64>,
 }
 
 impl Appender {
@@ -236,6 +258,7 @@ impl Appender {
             copy_end: 0,
             growth: Growth::default(),
             cache_share: u64::MAX,
+            reserved_bytes: Arc::default(),
         }
     }
 
@@ -243,6 +266,11 @@ impl Appender {
     pub fn set_cache_share(&mut self, len: u64) {
         self.cache_share = len;
         self.advise_beyond_share(self.tail);
+    }
+
+    /// Sets the free bytes of the disk that the file must not use to grow ahead of its tail.
+    pub fn set_reserved_bytes(&mut self, bytes: Arc<AtomicU64>) {
+        self.reserved_bytes = bytes;
     }
 
     /// Turns read-around off if the data extends to `end` and that is beyond the file's share.
@@ -371,7 +399,7 @@ impl Appender {
     /// # Errors
     /// Failure to grow the file. The appender is then unchanged.
     pub(crate) fn prepare_copy(&mut self, len: u64, growth: Growth) -> io::Result<()> {
-        let wanted = (self.tail + len).next_multiple_of(GROW_MIN).min(self.capacity);
+        let wanted = (self.tail + len).next_multiple_of(BLOCK as u64).min(self.capacity);
         if wanted > self.allocated {
             self.extend(wanted)?;
         }
@@ -427,7 +455,8 @@ impl Appender {
         if end > self.allocated {
             // Grow ahead by an eighth of the file, so that small databases stay small, and by only a small fraction of
             // the free space, so that all segments together cannot exhaust it.
-            let room = self.file().free_bytes()? / GROW_PARTS;
+            let free = self.file().free_bytes()?.saturating_sub(self.reserved_bytes.load(Ordering::Relaxed));
+            let room = free / GROW_PARTS;
             // A large write is admitted by its exact size, and may need the rest of a small disk for other segments.
             let is_tight = room < GROW_MAX && end - self.tail() >= GROW_MIN;
             let ahead = if is_tight { 0 } else { (end / 8).clamp(GROW_MIN, GROW_MAX).min(room) };

@@ -19,7 +19,7 @@ pub use clock::SimClock;
 pub use faults::Faults;
 
 use super::map::SharedMemory;
-use super::{Disk, DiskFile, Environment, Metadata, Open};
+use super::{BLOCK, Disk, DiskFile, Environment, Metadata, Open};
 use crate::version::ClusterVersion;
 use cache::Cache;
 use file::SimFile;
@@ -50,6 +50,8 @@ struct Content {
     copies: Vec<Weak<SharedMemory>>,
     /// The ranges that were populated, each in one call.
     populated: Vec<Range<u64>>,
+    /// The offsets of the blocks that cannot be read until they are written again.
+    unreadable: Vec<u64>,
 }
 
 impl Content {
@@ -63,6 +65,7 @@ impl Content {
             forgotten: Vec::new(),
             copies: Vec::new(),
             populated: Vec::new(),
+            unreadable: Vec::new(),
         }
     }
 
@@ -89,6 +92,8 @@ struct World {
     boot: u64,
     powered: bool,
     max_file_len: usize,
+    /// See [`SimDisk::set_size`].
+    size: u64,
     next_file: FileId,
     files: BTreeMap<FileId, Content>,
     names: BTreeMap<PathBuf, Node>,
@@ -134,6 +139,7 @@ impl SimDisk {
             boot: 0,
             powered: true,
             max_file_len,
+            size: u64::MAX,
             next_file: 0,
             files: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -154,6 +160,11 @@ impl SimDisk {
     /// Sets the faults to inject.
     pub fn set_faults(&self, faults: Faults) {
         self.world.lock().faults = faults;
+    }
+
+    /// Sets the disk's size in bytes. Unlike [`Faults::capacity`], it outlasts a power cut.
+    pub fn set_size(&self, bytes: u64) {
+        self.world.lock().size = bytes;
     }
 
     /// Returns `false` after an injected power cut, until [`SimDisk::power_cut`] restores power.
@@ -270,6 +281,30 @@ impl SimDisk {
         Ok(())
     }
 
+    /// Replaces bytes of a file in both the live and the durable image, as a misdirected or lost write does. Bytes
+    /// beyond its end are ignored.
+    ///
+    /// # Errors
+    /// If there is no such file.
+    pub fn replace_bytes(&self, path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut world = self.world.lock();
+        let content = world.content(path)?;
+        let bytes = &bytes[..bytes.len().min(content.len.saturating_sub(offset) as usize)];
+        content.write(offset.min(content.len) as usize, bytes);
+        content.durable.iter_mut().skip(offset as usize).zip(bytes).for_each(|(durable, byte)| *durable = *byte);
+        Ok(())
+    }
+
+    /// Makes reads of the block at an offset fail with `EIO` until it is overwritten. Existing mappings still show it,
+    /// as if it were cached.
+    ///
+    /// # Errors
+    /// If there is no such file.
+    pub fn make_unreadable(&self, path: &Path, offset: u64) -> io::Result<()> {
+        self.world.lock().content(path)?.unreadable.push(offset / BLOCK as u64 * BLOCK as u64);
+        Ok(())
+    }
+
     fn with<T>(&self, age: u64, f: impl FnOnce(&mut World) -> io::Result<T>) -> io::Result<T> {
         let mut world = self.world.lock();
         if world.age != age || !world.powered {
@@ -344,7 +379,7 @@ impl World {
     }
 
     fn free(&self) -> u64 {
-        self.faults.capacity.saturating_sub(self.used())
+        self.size.min(self.faults.capacity).saturating_sub(self.used())
     }
 
     /// Grows a file; fails if the disk is full.

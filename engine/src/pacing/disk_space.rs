@@ -1,99 +1,228 @@
 //! Free disk space: the reserves, and how space is reclaimed when it runs low.
 //!
-//! ```text
-//! reserve = a quarter of a WAL file, at least 4 MiB
+//! **S6. No client's write takes the space that compaction, a checkpoint and a start need.** That space is the *floor*:
+//! a copy of the largest segment, the next WAL file, and a little for small files. A write leaves the floor free when
+//! it is admitted, and a batch does so again when it executes, because a replay meets another disk than its admission
+//! did. Whatever a delete writes is dead data, so compaction regains that space and more.
 //!
-//! free:  within a WAL file and two reserves
-//!        of refusing writes -------------------> the archive is given up, oldest part first
-//!        below one WAL file + reserve ----------> spare files kept for reuse are removed one by one
-//!        below reserve + largest segment
-//!        + the next WAL file -------------------> writes are refused; compaction starts at a lower dead fraction, only
-//!                                                 one checkpoint is retained, and a new one frees replaced files
-//!        below a quarter of the reserve --------> deletes are refused too
+//! ```text
+//! R = a quarter of a WAL file, at least 4 MiB
+//!
+//! free:  within a WAL file and 2 R of the next level -> the archive is given up, oldest part first
+//!        below floor + 7/8 R + the longest value -----> writes that add data are refused; spare files and the older
+//!                                                       checkpoint are removed, and any dead data is compacted
+//!        below floor + 5/8 R -------------------------> workers of job queues wait for compaction
+//!        below floor + 3/8 R -------------------------> deletes wait too; the rest is for writes in flight
+//!        below the floor -----------------------------> batches wait before they execute
+//!        below R / 16 --------------------------------> even `FLUSHALL` is refused; another program filled the disk
 //! ```
 //!
-//! What is free above those two levels is the [`Headroom`]. Background work leaves alone the part of it that admitted
+//! What is free above these levels is the [`Headroom`]. Background work leaves alone the part of it that admitted
 //! writes will need, and reclaims space as on a full disk while a refused write wants more.
 
+use crate::command::WriteKind;
 use crate::directory::OpenDirectory;
+use crate::env::BLOCK;
 use crate::error::Fault;
 use crate::segment::Segment;
 use crate::store::Store;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most bytes reserved for compaction. With a few huge segments, the reserve would otherwise take much of the disk.
-const MAX_COMPACTION_RESERVE: u64 = 1 << 30;
+/// The smallest reserve, unless that is more than four WAL files.
+const MIN_RESERVE: u64 = 4 << 20;
 
 /// The depth of the deepest folder in a data directory, with a margin. It ends a cycle of symbolic links.
 const MAX_FOLDER_DEPTH: u32 = 5;
 
-/// The bytes that may still be written to a disk.
+/// The bytes that each kind of write may still take of a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Headroom {
-    /// By any write.
-    pub writes: u64,
-    /// By a write that cannot grow the state.
-    pub deletes: u64,
-}
+pub struct Headroom([u64; WriteKind::ALL.len()]);
 
 impl Headroom {
     /// The headroom of a disk that cannot be measured.
-    pub const UNLIMITED: Headroom = Headroom { writes: u64::MAX, deletes: u64::MAX };
+    pub const UNLIMITED: Headroom = Headroom([u64::MAX; WriteKind::ALL.len()]);
 
-    /// Returns the bytes for one of the two kinds of write.
+    /// Creates a headroom from the bytes for each kind of write.
+    pub fn from_fn(bytes: impl Fn(WriteKind) -> u64) -> Headroom {
+        Headroom(WriteKind::ALL.map(bytes))
+    }
+
+    /// Returns the bytes for a kind of write.
     #[inline]
-    pub fn get(self, only_deletes: bool) -> u64 {
-        if only_deletes { self.deletes } else { self.writes }
+    pub fn get(&self, kind: WriteKind) -> u64 {
+        self.0[kind as usize]
     }
 
     /// Returns what is left after writing `bytes` bytes.
     pub fn after(self, bytes: u64) -> Headroom {
-        Headroom { writes: self.writes.saturating_sub(bytes), deletes: self.deletes.saturating_sub(bytes) }
+        Headroom(self.0.map(|headroom| headroom.saturating_sub(bytes)))
     }
+}
+
+/// The parts of the floor at one moment, in bytes.
+#[derive(Clone, Copy)]
+struct Floor {
+    /// For a copy of the largest segment.
+    copy: u64,
+    /// For everything else: the next WAL file, small files, and the rest of an on-demand restore.
+    base: u64,
+    /// For the next WAL file, if a checkpoint has yet to recycle an old one for it.
+    recycled: u64,
 }
 
 /// Decides what the free space of the data directory's disk may be used for.
 pub struct DiskSpace {
     data: Arc<OpenDirectory>,
     store: Arc<Store>,
+    /// See [`DiskSpace::disk_space_reserve`].
+    reserve: u64,
     /// Free bytes needed by the last offered checkpoint, if it did not fit. 0 once no more space can be reclaimed for
     /// it.
     space_wanted: AtomicU64,
     /// See [`DiskSpace::set_demand`].
     admitted: AtomicU64,
     refused: AtomicU64,
+    /// The most bytes that the batch which waits for space may write, or 0.
+    awaited: AtomicU64,
+    /// The bytes of the copy that a compaction is making, or 0.
+    copying: AtomicU64,
+    /// [`Store::written_bytes`] when maintenance last found nothing to reclaim, unless it has found something since.
+    exhausted_at: Mutex<Option<u64>>,
 }
 
 impl DiskSpace {
     pub(crate) fn new(data: Arc<OpenDirectory>, store: Arc<Store>) -> DiskSpace {
-        DiskSpace {
+        let file_len = data.format.log_file_len;
+        // The writes in flight may start a file, or a block, in every segment.
+        let for_blocks = 8 * BLOCK as u64 * store.segments().len() as u64;
+        let space = DiskSpace {
+            reserve: (file_len / 4).max(MIN_RESERVE.min(4 * file_len)).max(for_blocks),
             data,
             store,
             space_wanted: AtomicU64::new(0),
             admitted: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-        }
+            awaited: AtomicU64::new(0),
+            copying: AtomicU64::new(0),
+            exhausted_at: Mutex::new(None),
+        };
+        space.publish_reserved();
+        space
     }
 
     /// Tells background work the bytes that the cluster's writes in flight will take, and those of the largest write
-    /// that was recently refused.
+    /// that has recently lacked space.
     pub fn set_demand(&self, admitted: u64, refused: u64) {
         self.admitted.store(admitted, Ordering::Relaxed);
         self.refused.store(refused, Ordering::Relaxed);
     }
 
+    /// Tells the segments how much space they must leave free when they preallocate, or write an index image.
+    pub(crate) fn publish_reserved(&self) {
+        self.store.place().reserved_bytes.store(self.min_free_for_writes(), Ordering::Relaxed);
+    }
+
+    fn floor(&self) -> Floor {
+        let files = &self.data.log_files;
+        let missing = if files.has_next() { 0 } else { self.data.format.log_file_len };
+        let recycled = if missing > 0 && files.has_old() { missing } else { 0 };
+        Floor {
+            copy: self.store.segments().iter().map(Segment::copy_len).max().unwrap_or(0),
+            base: missing - recycled + self.reserve / 8 + self.store.backup_backed_bytes(),
+            recycled,
+        }
+    }
+
+    /// Returns the part of the floor's space for a copy that compaction has not used yet. The next checkpoint returns
+    /// the rest.
+    fn unused_copy(&self, floor: Floor) -> u64 {
+        floor.copy.saturating_sub(self.bytes_being_replaced())
+    }
+
+    fn bytes_being_replaced(&self) -> u64 {
+        self.copying.load(Ordering::Relaxed) + self.store.layout().garbage_len()
+    }
+
+    /// Returns the free bytes below which a kind of write is not admitted.
+    fn level(&self, floor: Floor, kind: WriteKind) -> u64 {
+        let eighth = self.reserve / 8;
+        match kind {
+            WriteKind::LogOnly => eighth / 2 + self.store.backup_backed_bytes(),
+            WriteKind::Remove => floor.base + self.unused_copy(floor) + 3 * eighth,
+            WriteKind::Consume => floor.base + self.unused_copy(floor) + 5 * eighth,
+            // The pop of the longest job must fit, which copies it to a delivery record.
+            WriteKind::Add => {
+                floor.base + floor.recycled + floor.copy + 7 * eighth + u64::from(self.data.format.shape.max_value_len)
+            }
+        }
+    }
+
     /// Measures the headroom. If that fails, it is unlimited: a write still detects a full disk.
     pub fn headroom(&self) -> Headroom {
         // In this order, a WAL file that is created in between counts twice rather than not at all.
-        let (for_writes, for_deletes) = (self.min_free_for_writes(), self.min_free_for_deletes());
-        self.free_bytes().map_or(Headroom::UNLIMITED, |free| Headroom {
-            writes: free.saturating_sub(for_writes),
-            deletes: free.saturating_sub(for_deletes),
-        })
+        let floor = self.floor();
+        let levels = Headroom::from_fn(|kind| self.level(floor, kind));
+        let above = |free: u64| Headroom::from_fn(|kind| free.saturating_sub(levels.get(kind)));
+        self.free_bytes().map_or(Headroom::UNLIMITED, above)
+    }
+
+    /// Decides whether a batch that writes at most `max_written` bytes may begin now (S6). Returns the bytes that are
+    /// free above the floor, or `None` if it should wait for compaction. The caller must be able to take a checkpoint
+    /// meanwhile, and must ask again.
+    pub fn admit_execution(&self, max_written: u64) -> Option<u64> {
+        let floor = self.floor();
+        let level = floor.base + self.unused_copy(floor);
+        let headroom = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(level));
+        // The bound is far above the usual size, so wait only if that makes the batch fit or doubles the headroom.
+        let is_worthwhile = || {
+            let dead: u64 = self.store.segments().iter().map(Segment::dead_bytes).sum();
+            dead + self.bytes_being_replaced() > headroom.min(max_written - headroom)
+        };
+        let waits = max_written > headroom && is_worthwhile() && self.can_reclaim();
+        self.awaited.store(if waits { max_written } else { 0 }, Ordering::Relaxed);
+        (!waits).then_some(headroom)
+    }
+
+    /// Returns whether waiting may free more space: maintenance has not run out of work, or there have been writes
+    /// since.
+    pub fn can_reclaim(&self) -> bool {
+        let is_exhausted = self.exhausted_at.lock().is_some_and(|at| !self.has_written_since(at));
+        !is_exhausted && self.free_bytes().is_ok_and(|free| free >= self.reserve / 16)
+    }
+
+    /// Returns whether enough has been written since [`Store::written_bytes`] was `then` to try reclaiming again.
+    pub(crate) fn has_written_since(&self, then: u64) -> bool {
+        self.store.written_bytes() > then + self.reserve / 16
+    }
+
+    /// Records whether maintenance has run out of ways to free space.
+    pub(crate) fn set_exhausted(&self, is_exhausted: bool) {
+        *self.exhausted_at.lock() = is_exhausted.then(|| self.store.written_bytes());
+    }
+
+    /// Runs a compaction whose copy takes `copy_len` bytes.
+    pub(crate) fn while_copying<T>(&self, copy_len: u64, compact: impl FnOnce() -> T) -> T {
+        self.copying.store(copy_len, Ordering::Relaxed);
+        let result = compact();
+        self.copying.store(0, Ordering::Relaxed);
+        result
+    }
+
+    /// Returns whether a compaction is in progress.
+    pub fn is_compacting(&self) -> bool {
+        self.copying.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns the bytes that an empty disk needs to receive a state with this many live bytes, and then accept
+    /// deletes.
+    pub fn capacity_for(&self, live_bytes: u64) -> u64 {
+        let copy = live_bytes / self.store.segments().len() as u64;
+        live_bytes + copy + 2 * self.data.format.log_file_len + self.reserve
     }
 
     /// Returns the bytes that the data directory takes on its disk. This visits every file.
@@ -112,37 +241,35 @@ impl DiskSpace {
         sizes.sum()
     }
 
-    /// Returns whether all possible space should be reclaimed, because writes are refused for lack of it.
+    /// Returns whether all possible space should be reclaimed, because a write is refused or waits for lack of it.
     pub fn is_short(&self) -> bool {
-        !self.has_space_for(self.refused.load(Ordering::Relaxed))
+        !self.has_space_for(self.refused.load(Ordering::Relaxed).max(self.awaited.load(Ordering::Relaxed)))
     }
 
-    fn min_free_for_deletes(&self) -> u64 {
-        self.disk_space_reserve() / 4 + self.store.backup_backed_bytes()
-    }
-
-    /// Checks that there is space for a new write, for the writes in flight and for the next WAL file.
-    ///
-    /// Writes are refused before the disk is completely full, so that accepted writes can still execute and deletes
-    /// still succeed; see `docs/guide/disaster-recovery.md`.
+    /// Checks that there is space for a small write of this kind; see `docs/guide/disaster-recovery.md`.
     ///
     /// # Errors
     /// Fails if the disk is nearly full.
-    pub fn check_disk_space(&self, only_deletes: bool) -> Result<(), Fault> {
-        if only_deletes {
-            return self.check_free(self.min_free_for_deletes(), "accepting writes in");
-        }
-        self.check_disk_space_beyond(0)
+    pub fn check_disk_space(&self, kind: WriteKind) -> Result<(), Fault> {
+        self.check_disk_space_beyond(kind, 0)
     }
 
-    /// Returns whether writes would still be accepted after using another `bytes` bytes.
+    /// Returns whether all writes would still be accepted after using another `bytes` bytes.
     pub fn has_space_for(&self, bytes: u64) -> bool {
-        self.check_disk_space_beyond(bytes).is_ok()
+        self.check_disk_space_beyond(WriteKind::Add, bytes).is_ok()
     }
 
-    fn check_disk_space_beyond(&self, bytes: u64) -> Result<(), Fault> {
-        let largest = self.largest_segment();
-        // A write that can never fit its segment file would block execution forever, including all later deletes.
+    fn check_disk_space_beyond(&self, kind: WriteKind, bytes: u64) -> Result<(), Fault> {
+        if kind > WriteKind::Remove {
+            self.check_file_limits()?;
+        }
+        self.check_free(bytes.saturating_add(self.level(self.floor(), kind)), "accepting writes in")
+    }
+
+    /// Checks that the segment files may grow. A write that can never fit its file would block execution forever,
+    /// including all later deletes.
+    fn check_file_limits(&self) -> Result<(), Fault> {
+        let largest = self.store.segments().iter().map(Segment::live_bytes).max().unwrap_or(0);
         let (most, limits) = (self.store.place().nearly_full_len(), self.data.disk().limits());
         if largest > most {
             let what = format!("one segment has {largest} bytes of live keys, and the limit is {most}");
@@ -155,20 +282,12 @@ impl DiskSpace {
             return Err(Fault::Full { action: "accepting writes in", path: self.data.directory.segments(), source });
         }
         let len = self.store.file_bytes();
-        limits.check_growth(len).map_err(Fault::io("accepting writes in", self.data.directory.root()))?;
-        self.check_free(bytes.saturating_add(self.min_free_for_writes()), "accepting writes in")
+        limits.check_growth(len).map_err(Fault::io("accepting writes in", self.data.directory.root()))
     }
 
-    fn largest_segment(&self) -> u64 {
-        self.store.segments().iter().map(Segment::live_bytes).max().unwrap_or(0)
-    }
-
-    /// Free bytes below which writes are refused.
+    /// Returns the free bytes below which writes that add data are refused.
     pub(crate) fn min_free_for_writes(&self) -> u64 {
-        // Deletes need WAL space, and free nothing until there is space to compact a segment.
-        let largest = self.largest_segment().min(MAX_COMPACTION_RESERVE);
-        let next_file = if self.data.log_files.has_next() { 0 } else { self.data.format.log_file_len };
-        self.disk_space_reserve() + largest + next_file + self.store.backup_backed_bytes()
+        self.level(self.floor(), WriteKind::Add)
     }
 
     fn check_free(&self, needed: u64, action: &'static str) -> Result<(), Fault> {
@@ -204,26 +323,35 @@ impl DiskSpace {
         self.check_free(needed.saturating_add(self.admitted.load(Ordering::Relaxed)), "creating WAL files in")
     }
 
-    /// Returns the reserve in bytes: a quarter of a WAL file, at least 4 MiB. Reserving a growth step for every active
-    /// segment would be too much for small disks.
+    /// Checks that a hand-off may write `bytes` bytes. It may take the space for a compaction, which it prevents
+    /// anyway. It must leave what the replica needs to vote and to start (S6).
+    ///
+    /// # Errors
+    /// Fails if the disk is nearly full.
+    pub fn check_disk_space_for_handoff(&self, bytes: u64) -> Result<(), Fault> {
+        let floor = self.floor();
+        self.check_free(bytes + floor.base + floor.recycled + self.reserve / 4, "receiving a hand-off in")
+    }
+
+    /// Returns the reserve in bytes: a quarter of a WAL file, at least 4 MiB and 32 KiB per segment.
     pub fn disk_space_reserve(&self) -> u64 {
-        (self.data.format.log_file_len / 4).max(4 << 20)
+        self.reserve
     }
 
-    /// Returns whether writes are refused for lack of space.
+    /// Returns whether writes that add data are refused for lack of space.
     pub fn is_disk_full(&self) -> bool {
-        self.check_disk_space(false).is_err()
+        self.check_disk_space(WriteKind::Add).is_err()
     }
 
-    /// Returns whether there is space to copy `live_bytes` beside the writes in flight, and still accept deletes.
-    pub(crate) fn has_space_to_compact(&self, live_bytes: u64) -> bool {
-        let admitted = self.admitted.load(Ordering::Relaxed);
-        self.free_bytes().is_ok_and(|free| free.saturating_sub(admitted) >= live_bytes + self.disk_space_reserve() / 2)
-    }
-
-    /// Returns the [headroom for deletes](Headroom::deletes) with which any segment can still be compacted.
-    pub fn headroom_to_compact(&self) -> u64 {
-        self.largest_segment().min(MAX_COMPACTION_RESERVE) + self.disk_space_reserve() / 4
+    /// Returns the most bytes that the copy of a compaction may take now.
+    pub(crate) fn space_to_compact(&self) -> u64 {
+        let mut kept = self.floor().base;
+        // The first copy has its space in the floor. Further ones before a checkpoint must not starve the writes.
+        if self.bytes_being_replaced() > 0 {
+            let demand = self.admitted.load(Ordering::Relaxed).saturating_add(self.awaited.load(Ordering::Relaxed));
+            kept = kept.saturating_add(self.reserve).saturating_add(demand);
+        }
+        self.free_bytes().unwrap_or(0).saturating_sub(kept)
     }
 
     /// Returns whether holds must end: free space is within one WAL file of the level at which writes are refused, or a

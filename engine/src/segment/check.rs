@@ -5,9 +5,9 @@
 
 use super::image::ImageBuilder;
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
-use super::rebuild::DISAGREES;
+use super::rebuild::{DISAGREES, OUTDATED};
 use super::totals::Contribution;
-use super::{Kind, Record, SegmentCut, Totals};
+use super::{Kind, Pointer, Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
@@ -51,7 +51,7 @@ impl Window<'_> {
         self.bytes.resize((new_end - offset) as usize, 0);
         self.file.read_exact_at(&mut self.bytes[kept..], loaded).map_err(|error| match error.kind() {
             std::io::ErrorKind::UnexpectedEof => Fault::corrupt(self.path, loaded, "file was truncated while reading"),
-            _ => Fault::io("reading", self.path)(error),
+            _ => Fault::reading(self.path)(error),
         })
     }
 
@@ -101,17 +101,17 @@ pub(crate) fn check_and_index(
     Ok(ImageBuilder::of(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
 }
 
-/// Verifies a segment file, and returns the digest and the newest offset of each key, in key order.
+/// Verifies a segment file, and returns the digest and the newest record of each key, in key order.
 fn index_entries(
     place: &Place,
     id: SegmentId,
     cut: &SegmentCut,
     file: (&Path, Arc<dyn DiskFile>),
-) -> Result<Vec<(u32, u64)>, Fault> {
+) -> Result<Vec<(u32, Pointer)>, Fault> {
     let newest = newest_versions(place, id, cut, file, &mut |_| Ok(()))?;
-    let mut keys: Vec<(KeyBuf, u64)> = newest.into_iter().map(|(key, (offset, ..))| (key, offset)).collect();
+    let mut keys: Vec<(KeyBuf, Pointer)> = newest.into_iter().map(|(key, (pointer, ..))| (key, pointer)).collect();
     keys.sort_unstable();
-    Ok(keys.into_iter().map(|(key, offset)| (KeyHash::of(key.as_key(), place.seed).digest(), offset)).collect())
+    Ok(keys.into_iter().map(|(key, pointer)| (KeyHash::of(key.as_key(), place.seed).digest(), pointer)).collect())
 }
 
 /// Verifies a segment file, and returns the offsets and keys of its live heads, nodes and anchors, in file order.
@@ -124,14 +124,14 @@ pub(crate) fn check_and_list_collections(
     let file = place.environment.disk.open(path, Open::Read).map_err(Fault::io("opening", path))?;
     let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()))?.into_iter();
     let mut listed: Vec<_> =
-        newest.filter_map(|(key, (offset, _, is_part))| is_part.then_some((offset, key))).collect();
+        newest.filter_map(|(key, (pointer, _, is_part))| is_part.then_some((pointer.offset(), key))).collect();
     listed.sort_unstable();
     Ok(listed)
 }
 
-/// Maps each key to its newest version: the offset, the contribution to the totals, and whether it is part of a
+/// Maps each key to its newest version: the pointer, the contribution to the totals, and whether it is part of a
 /// collection.
-type Newest = HashMap<KeyBuf, (u64, Contribution, bool), RandomState>;
+type Newest = HashMap<KeyBuf, (Pointer, Contribution, bool), RandomState>;
 
 fn newest_versions(
     place: &Place,
@@ -140,13 +140,13 @@ fn newest_versions(
     (path, file): (&Path, Arc<dyn DiskFile>),
     checked: Checked<'_>,
 ) -> Result<Newest, Fault> {
-    let len = file.len().map_err(Fault::io("reading", path))?;
+    let len = file.len().map_err(Fault::reading(path))?;
     if len < cut.length {
         return Err(too_short(path, len, cut.length));
     }
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
-    check_header_page(place, id, cut.generation, path, window.get(0, PAGE_LEN))?;
+    check_header_page(place, id, cut, path, window.get(0, PAGE_LEN))?;
     let (mut newest, mut totals) = (Newest::default(), Totals::default());
     let mut offset = PAGE_LEN as u64;
     while offset < cut.length {
@@ -154,7 +154,7 @@ fn newest_versions(
         window.load(offset, RECORD_HEAD_LEN as u64, checked)?;
         let claimed = Record::claimed_len(|offset, len| window.get(offset, len), offset).map_err(damaged)?;
         window.load(offset, claimed.into(), checked)?;
-        let record = Record::read(|offset, len| window.get(offset, len), offset).map_err(damaged)?;
+        let record = Record::read(|offset, len| window.get(offset, len), cut.file, offset).map_err(damaged)?;
         record.stored().map_err(damaged)?;
         record.check_padding().map_err(damaged)?;
         let hash = KeyHash::of(record.key, place.seed);
@@ -169,12 +169,15 @@ fn newest_versions(
         totals.replace(record.key.space, known.1, adds);
         let is_part =
             record.head.value_type != ValueType::String || matches!(record.key.space, Space::NODES | Space::ANCHORS);
-        *known = (offset, adds, is_part && record.head.kind == Kind::Put);
+        *known = (record.pointer, adds, is_part && record.head.kind == Kind::Put);
         offset = record.end();
     }
     if offset != cut.length || totals != cut.totals {
         let what = format!("S3: records up to offset {offset} add up to {totals}, but the checkpoint has {cut}");
         return Err(Fault::corrupt(path, cut.length, what));
+    }
+    if newest.values().fold(0_u64, |sum, (pointer, ..)| sum.wrapping_add(pointer.to_bits())) != cut.pointer_sum {
+        return Err(Fault::corrupt(path, cut.length, OUTDATED));
     }
     checked(&window.bytes)?;
     Ok(newest)
@@ -189,16 +192,16 @@ pub(crate) fn too_short(path: &Path, len: u64, expected: u64) -> Fault {
 pub(super) fn check_header_page(
     place: &Place,
     id: SegmentId,
-    generation: Generation,
+    cut: &SegmentCut,
     path: &Path,
     page: Option<&[u8]>,
 ) -> Result<(), Fault> {
     let page = page.ok_or_else(|| Fault::corrupt(path, 0, "file is shorter than its header"))?;
     let header: SegmentFileHeader = page::decode(SEGMENT_MAGIC, page).map_err(|what| Fault::corrupt(path, 0, what))?;
-    if header != place.header(id, generation) {
+    if header != place.header(id, cut.generation, cut.file) {
         return Err(Fault::corrupt(path, 0, format!("unexpected file header: {header}")));
     }
-    let expected = place.header_page(id, generation);
+    let expected = place.header_page(id, cut.generation, cut.file);
     match page.iter().zip(&expected).position(|(found, expected)| found != expected) {
         Some(offset) => Err(Fault::corrupt(path, offset as u64, "file header padding is not zero")),
         None => Ok(()),
@@ -228,11 +231,12 @@ pub(crate) fn check_image_against_records(
     let opened = open_image(place, id, cut.generation, path)?;
     let Some((length, totals, image)) = opened.filter(|(covered, ..)| *covered <= cut.length) else { return Ok(()) };
     let file = place.environment.disk.open(segment, Open::Read).map_err(Fault::io("opening", segment))?;
-    let agrees = match index_entries(place, id, &SegmentCut { length, totals, ..*cut }, (segment, file)) {
+    let covered = SegmentCut { length, totals, pointer_sum: image.pointer_sum(), ..*cut };
+    let agrees = match index_entries(place, id, &covered, (segment, file)) {
         Err(Fault::Corrupt { .. }) => false,
         entries => {
             let mut entries = entries?.into_iter();
-            let digest_of = |offset| entries.next().filter(|entry| entry.1 == offset).map(|(digest, _)| digest);
+            let digest_of = |pointer| entries.next().filter(|entry| entry.1 == pointer).map(|(digest, _)| digest);
             image.is_consistent(digest_of) == Ok(true) && entries.next().is_none()
         }
     };

@@ -10,7 +10,7 @@
 use super::file::{RecordFile, SegmentFile};
 use super::image::ImageBuilder;
 use super::installed::Installed;
-use super::record::Record;
+use super::record::{Pointer, Record};
 use super::refresh::swap_tail;
 use super::{Generation, Segment};
 use crate::env::map::Growth;
@@ -55,7 +55,7 @@ pub(crate) struct Replaced {
     pub(crate) length: u64,
     /// Length of the prefix that cuts may refer to.
     pub(crate) frozen: u64,
-    /// File length covered by the image in the images directory, if there is one and it is not stale.
+    /// File length covered by the image in the images directory, if there is one.
     pub(crate) covered: Option<u64>,
     old: Option<Installed>,
 }
@@ -89,6 +89,7 @@ pub(crate) fn compact(
     let Some(file) = guard.installed().share() else { return Ok(None) };
     let (tombstone_horizon, live_bytes) = (guard.installed().tombstone_horizon, guard.installed().totals.live_bytes);
     let growth = guard.installed().file.growth();
+    let freed_len = guard.installed().dead_bytes() + guard.installed().image.borrow().file_len();
     drop(guard);
 
     // Copy the live records in file order.
@@ -118,7 +119,7 @@ pub(crate) fn compact(
             ask_for(&slots);
             live.clear();
             for record in &chunk {
-                if old.is_newest(old.hash(record.key), record.offset)? {
+                if old.is_newest(old.hash(record.key), record.pointer)? {
                     live.push(*record);
                 }
             }
@@ -129,7 +130,7 @@ pub(crate) fn compact(
         step(&mut new, offset - start)?;
     }
     drop((chunk, live));
-    new.image_of_delta()?;
+    new.image_of_delta(freed_len)?;
 
     // Catch up with records appended in the meantime, including tombstones.
     let (mut followed, mut rounds) = (snapshot, 0);
@@ -187,7 +188,7 @@ impl Installed {
 
     /// Verifies and appends a record from another generation.
     fn copy(&mut self, from: &SegmentFile, record: &Record<'_>) -> Result<(), Fault> {
-        let stored = record.stored().map_err(|what| from.damaged(record.offset, what))?;
+        let stored = record.stored().map_err(|what| from.damaged(record.offset(), what))?;
         self.reserve(record.head.record_len.into())?;
         let value = stored.map_or(&[][..], |stored| stored.value);
         let before = self.length();
@@ -211,13 +212,13 @@ impl Installed {
     }
 
     /// Converts the delta, which must hold all keys, into an image.
-    fn image_of_delta(&mut self) -> Result<(), Fault> {
+    fn image_of_delta(&mut self, freed_len: u64) -> Result<(), Fault> {
         if !self.file.is_there() {
             return Ok(());
         }
         self.sort()?;
         let delta = std::mem::take(&mut self.delta);
-        let entries: Vec<(u32, u64)> = (0..delta.len()).map(|number| delta.sorted(number)).collect();
-        self.use_image(ImageBuilder::of(&entries), self.length())
+        let entries: Vec<(u32, Pointer)> = (0..delta.len()).map(|number| delta.sorted(number)).collect();
+        self.use_image(ImageBuilder::of(&entries), self.length(), freed_len)
     }
 }

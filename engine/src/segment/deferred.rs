@@ -207,7 +207,7 @@ impl Guard<'_> {
     /// Returns the digest that the segment would have after a write-back (S3).
     pub fn digest(&self) -> u64 {
         self.state.deferred.versions.iter().fold(self.installed().cut().totals.digest, |digest, version| {
-            let new = Head::new(version.key(), &version.content(), 0).content_digest(version.hash.get());
+            let new = Head::new(version.key(), &version.content()).content_digest(version.hash.get());
             digest.wrapping_sub(version.stored_digest).wrapping_add(new)
         })
     }

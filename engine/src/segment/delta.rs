@@ -1,9 +1,10 @@
 //! The delta: the keys of a segment's index that are not in its image.
 //!
 //! Point reads use a hash table of digests. Key order is computed lazily: keys added since the last sort are sorted and
-//! merged on demand, so writes do not pay for it. The delta takes about 25 bytes per key.
+//! merged on demand, so writes do not pay for it. The delta takes about 33 bytes per key.
 
-use crate::key::{Key, RECORD_ALIGN};
+use super::record::Pointer;
+use crate::key::Key;
 use hashbrown::HashTable;
 use std::ops::Range;
 
@@ -14,8 +15,7 @@ pub struct DeltaSlot(u32);
 #[derive(Clone, Copy)]
 struct Entry {
     digest: u32,
-    /// In units of 8 bytes.
-    newest: u32,
+    newest: Pointer,
 }
 
 /// Keys added since the image was built.
@@ -39,18 +39,18 @@ impl Delta {
         self.entries.len()
     }
 
-    /// Finds a key. `is_it` tests whether the record at an offset has the key.
+    /// Finds a key. `is_it` tests whether a record has the key.
     #[inline]
     pub fn find<E>(
         &self,
         digest: u32,
-        mut is_it: impl FnMut(u64) -> Result<bool, E>,
-    ) -> Result<Option<(DeltaSlot, u64)>, E> {
+        mut is_it: impl FnMut(Pointer) -> Result<bool, E>,
+    ) -> Result<Option<(DeltaSlot, Pointer)>, E> {
         let mut failure = None;
         let found = self.table.find(table_hash(digest), |&number| {
             let entry = self.entries[number as usize];
             entry.digest == digest
-                && match is_it(u64::from(entry.newest) * RECORD_ALIGN) {
+                && match is_it(entry.newest) {
                     Ok(is_it) => is_it,
                     Err(error) => {
                         failure = Some(error);
@@ -60,34 +60,33 @@ impl Delta {
         });
         match (failure, found) {
             (Some(error), _) => Err(error),
-            (None, found) => Ok(found
-                .map(|&number| (DeltaSlot(number), u64::from(self.entries[number as usize].newest) * RECORD_ALIGN))),
+            (None, found) => Ok(found.map(|&number| (DeltaSlot(number), self.entries[number as usize].newest))),
         }
     }
 
     /// Inserts a key that is not yet in the delta.
-    pub fn insert(&mut self, digest: u32, offset: u64) {
+    pub fn insert(&mut self, digest: u32, pointer: Pointer) {
         let number = self.entries.len() as u32;
-        self.entries.push(Entry { digest, newest: (offset / RECORD_ALIGN) as u32 });
+        self.entries.push(Entry { digest, newest: pointer });
         let entries = &self.entries;
         self.table.insert_unique(table_hash(digest), number, |&number| table_hash(entries[number as usize].digest));
         self.order.push(number);
     }
 
-    /// Sets a key's newest offset.
-    pub fn set(&mut self, slot: DeltaSlot, offset: u64) {
-        self.entries[slot.0 as usize].newest = (offset / RECORD_ALIGN) as u32;
+    /// Sets a key's newest record.
+    pub fn set(&mut self, slot: DeltaSlot, pointer: Pointer) {
+        self.entries[slot.0 as usize].newest = pointer;
     }
 
-    /// Iterates over each key's digest and newest offset, in arbitrary order.
-    pub fn offsets(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        self.entries.iter().map(|entry| (entry.digest, u64::from(entry.newest) * RECORD_ALIGN))
+    /// Iterates over each key's digest and newest record, in arbitrary order.
+    pub fn pointers(&self) -> impl Iterator<Item = (u32, Pointer)> + '_ {
+        self.entries.iter().map(|entry| (entry.digest, entry.newest))
     }
 
-    /// Returns the digest and newest offset at position `number` in key order. Call [`Delta::sort`] first.
-    pub fn sorted(&self, number: usize) -> (u32, u64) {
+    /// Returns the digest and newest record at position `number` in key order. Call [`Delta::sort`] first.
+    pub fn sorted(&self, number: usize) -> (u32, Pointer) {
         let entry = self.entries[self.order[number] as usize];
-        (entry.digest, u64::from(entry.newest) * RECORD_ALIGN)
+        (entry.digest, entry.newest)
     }
 
     /// Returns the number of keys added since the last sort.
@@ -95,12 +94,16 @@ impl Delta {
         self.order.len() - self.sorted_len
     }
 
-    /// Sorts up to `limit` of the unsorted keys. `key_at` reads the key of the record at an offset.
-    pub fn sort<'k, E>(&mut self, limit: usize, mut key_at: impl FnMut(u64) -> Result<Key<'k>, E>) -> Result<(), E> {
+    /// Sorts up to `limit` of the unsorted keys. `key_at` reads the key of a record.
+    pub fn sort<'k, E>(
+        &mut self,
+        limit: usize,
+        mut key_at: impl FnMut(Pointer) -> Result<Key<'k>, E>,
+    ) -> Result<(), E> {
         if self.sorted_len == self.order.len() {
             return Ok(());
         }
-        let mut key_of = |number: u32| key_at(u64::from(self.entries[number as usize].newest) * RECORD_ALIGN);
+        let mut key_of = |number: u32| key_at(self.entries[number as usize].newest);
         let end = self.sorted_len + self.unsorted().min(limit);
         let mut new = Vec::with_capacity(end - self.sorted_len);
         for &number in &self.order[self.sorted_len..end] {

@@ -184,14 +184,14 @@ impl Segment {
     fn search_zone(&self, file: &SegmentFile, zone: Zone, now_ms: u64, found: &mut ExpiredKeys) -> Result<Zone, Fault> {
         let (mut remaining, mut due) = (Zone::EMPTY, Vec::new());
         read_expiring(file, &mut zone.offsets(), found, |record| match record.head.expires_at_ms {
-            at_ms if at_ms > now_ms => remaining = remaining.merge(Zone::of(record.offset, at_ms)),
+            at_ms if at_ms > now_ms => remaining = remaining.merge(Zone::of(record.offset(), at_ms)),
             _ => due.push(record),
         })?;
         for records in due.chunks(LOOKUPS_PER_LOCK) {
             let Some(guard) = self.lock_with(file) else { break };
             for record in records {
-                if guard.installed().is_newest(guard.installed().hash(record.key), record.offset)? {
-                    remaining = remaining.merge(Zone::of(record.offset, record.head.expires_at_ms));
+                if guard.installed().is_newest(guard.installed().hash(record.key), record.pointer)? {
+                    remaining = remaining.merge(Zone::of(record.offset(), record.head.expires_at_ms));
                     found.keys.push(record.key.to_buf());
                 }
             }
@@ -213,7 +213,8 @@ impl Segment {
         drop(guard);
         let (mut offsets, mut expiries) = (start..end.min(start + STEP_LEN), Vec::new());
         file.load(offsets.clone());
-        let result = read_expiring(&file, &mut offsets, found, |it| expiries.push((it.offset, it.head.expires_at_ms)));
+        let result =
+            read_expiring(&file, &mut offsets, found, |it| expiries.push((it.offset(), it.head.expires_at_ms)));
         if let Some(mut guard) = self.lock_with(&file) {
             let map = &mut guard.installed_mut().expiry_map;
             expiries.into_iter().for_each(|(offset, at_ms)| map.note(offset, at_ms));

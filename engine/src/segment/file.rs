@@ -3,13 +3,13 @@
 //! Under the lock, all reads go through [`RecordFile`]. A caller that needs records for longer takes a [`SegmentFile`],
 //! which can read everything written up to that point. While such a handle exists, none of that data is overwritten.
 
-use super::record::Record;
+use super::record::{Pointer, Record};
 use crate::command::Stored;
 use crate::env::BLOCK;
 use crate::env::map::{Appender, Growth, ReadAround, Reader};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
-use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN};
+use crate::key::{FileId, Key, RECORD_ALIGN, RECORD_HEAD_LEN};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ fn is_long(record: &Record<'_>) -> bool {
 #[derive(Clone)]
 pub(crate) struct SegmentFile {
     reader: Reader,
+    id: FileId,
     path: Arc<PathBuf>,
 }
 
@@ -34,18 +35,25 @@ impl SegmentFile {
     /// Reads the record at `offset` and verifies its head and key.
     #[inline]
     pub(crate) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
-        Record::read(|at, len| self.reader.get(at, len), offset).map_err(|what| self.damaged(offset, what))
+        Record::read(|at, len| self.reader.get(at, len), self.id, offset).map_err(|what| self.damaged(offset, what))
+    }
+
+    /// Reads the record that a pointer was made for, and verifies its head and key.
+    #[inline]
+    pub(crate) fn follow(&self, pointer: Pointer) -> Result<Record<'_>, Fault> {
+        Record::follow(|at, len| self.reader.get(at, len), self.id, pointer)
+            .map_err(|what| self.damaged(pointer.offset(), what))
     }
 
     /// Verifies a record's value and returns its version, or `None` for a tombstone.
     #[inline]
     pub(crate) fn stored<'a>(&self, record: &Record<'a>) -> Result<Option<Stored<'a>>, Fault> {
         if is_long(record)
-            && let Some(needed) = self.reader.needed(record.offset, record.head.record_len.into())
+            && let Some(needed) = self.reader.needed(record.offset(), record.head.record_len.into())
         {
             needed.load();
         }
-        record.stored().map_err(|what| self.damaged(record.offset, what))
+        record.stored().map_err(|what| self.damaged(record.offset(), what))
     }
 
     /// Prepares for reading most of the file.
@@ -68,31 +76,31 @@ impl SegmentFile {
         }
     }
 
-    /// Iterates over the keys of the records at `offsets`, with prefetching.
+    /// Iterates over the keys of these records, with prefetching.
     pub(super) fn keys(
         &self,
-        offsets: impl Iterator<Item = u64> + Clone,
+        pointers: impl Iterator<Item = Pointer> + Clone,
     ) -> impl Iterator<Item = Result<Key<'_>, Fault>> {
-        let mut ahead = offsets.clone().skip(KEYS_AHEAD);
-        offsets.map(move |offset| {
+        let mut ahead = pointers.clone().skip(KEYS_AHEAD);
+        pointers.map(move |pointer| {
             if let Some(later) = ahead.next() {
-                self.ask(later, RECORD_HEAD_LEN as u64 + RECORD_ALIGN);
+                self.ask(later.offset(), RECORD_HEAD_LEN as u64 + RECORD_ALIGN);
             }
-            Ok(self.record(offset)?.key)
+            Ok(self.follow(pointer)?.key)
         })
     }
 
     /// Follows a record's version chain back to the newest version within the file's first `length` bytes.
     pub(crate) fn version_at<'a>(&'a self, mut record: Record<'a>, length: u64) -> Result<Option<Record<'a>>, Fault> {
-        while record.offset >= length {
+        while record.offset() >= length {
             let previous = record.head.previous;
-            if previous == 0 {
+            if previous == Pointer::NONE {
                 return Ok(None);
             }
-            if previous >= record.offset {
-                return Err(self.damaged(record.offset, "record's version chain points forward"));
+            if previous.offset() >= record.offset() {
+                return Err(self.damaged(record.offset(), "record's version chain points forward"));
             }
-            record = self.record(previous)?;
+            record = self.follow(previous)?;
         }
         Ok(Some(record))
     }
@@ -115,6 +123,7 @@ impl SegmentFile {
 /// A file open for appending, with its path.
 pub(super) struct AppendFile {
     pub(super) appender: Appender,
+    pub(super) id: FileId,
     pub(super) path: Arc<PathBuf>,
     /// Data below this offset has been submitted for writeback. It is not updated in place, because the kernel would
     /// rewrite dozens of records for each one changed.
@@ -122,8 +131,8 @@ pub(super) struct AppendFile {
 }
 
 impl AppendFile {
-    pub(super) fn new(appender: Appender, path: PathBuf) -> AppendFile {
-        AppendFile { given: appender.tail(), appender, path: Arc::new(path) }
+    pub(super) fn new(appender: Appender, id: FileId, path: PathBuf) -> AppendFile {
+        AppendFile { given: appender.tail(), appender, id, path: Arc::new(path) }
     }
 
     pub(super) fn damaged(&self, offset: u64, what: &str) -> Fault {
@@ -150,15 +159,34 @@ impl RecordFile {
         !matches!(self, RecordFile::Nothing)
     }
 
+    /// Returns the file's id, or the default if there is no file.
+    #[inline]
+    pub(super) fn id(&self) -> FileId {
+        match self {
+            RecordFile::Appended(AppendFile { id, .. }) | RecordFile::Followed(SegmentFile { id, .. }) => *id,
+            RecordFile::Nothing => FileId::default(),
+        }
+    }
+
     /// Reads the record at `offset` and verifies its head and key.
     #[inline]
     pub(super) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
         match self {
-            RecordFile::Appended(file) => {
-                Record::read(|at, len| file.appender.get(at, len), offset).map_err(|what| file.damaged(offset, what))
-            }
+            RecordFile::Appended(file) => Record::read(|at, len| file.appender.get(at, len), file.id, offset)
+                .map_err(|what| file.damaged(offset, what)),
             RecordFile::Followed(file) => file.record(offset),
             RecordFile::Nothing => unreachable!("an index without a file has no offsets"),
+        }
+    }
+
+    /// Reads the record that a pointer was made for, and verifies its head and key.
+    #[inline]
+    pub(super) fn follow(&self, pointer: Pointer) -> Result<Record<'_>, Fault> {
+        match self {
+            RecordFile::Appended(file) => Record::follow(|at, len| file.appender.get(at, len), file.id, pointer)
+                .map_err(|what| file.damaged(pointer.offset(), what)),
+            RecordFile::Followed(file) => file.follow(pointer),
+            RecordFile::Nothing => unreachable!("an index without a file has no pointers"),
         }
     }
 
@@ -176,7 +204,7 @@ impl RecordFile {
         if is_long(record)
             && let RecordFile::Appended(file) = self
         {
-            file.appender.needed(record.offset, record.head.record_len.into()).load();
+            file.appender.needed(record.offset(), record.head.record_len.into()).load();
         }
     }
 
@@ -193,7 +221,7 @@ impl RecordFile {
     pub(super) fn share(&self) -> Option<SegmentFile> {
         match self {
             RecordFile::Appended(file) => {
-                Some(SegmentFile { reader: file.appender.reader(), path: Arc::clone(&file.path) })
+                Some(SegmentFile { reader: file.appender.reader(), id: file.id, path: Arc::clone(&file.path) })
             }
             RecordFile::Followed(file) => Some(file.clone()),
             RecordFile::Nothing => None,

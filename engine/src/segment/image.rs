@@ -3,14 +3,14 @@
 //! | part | bytes | |
 //! | --- | --- | --- |
 //! | header page | 4096 | [`ImageHeader`] |
-//! | buckets | 64 each | 12 tags of a byte, 4 zeros, 12 offsets of 4 bytes, 0 for free |
-//! | sorted | 4 each | slot numbers (bucket * 12 + place) in key order |
+//! | buckets | 64 each | 9 tags of a byte, a zero, 9 checks of 2 bytes, 9 offsets of 4 bytes, 0 for free |
+//! | sorted | 4 each | slot numbers (bucket * 9 + place) in key order |
 //!
 //! A key's home bucket is derived from the high bits of its digest, and its tag is the digest's low byte. A full bucket
 //! overflows into the next one without wrapping around, so buckets are in digest order. A lookup touches one cache
-//! line. Offsets are in units of 8 bytes. The sorted part holds slot numbers rather than offsets, so an update changes
-//! only one slot. The file is mapped copy-on-write: an update stores the key's newest offset directly in its slot, and
-//! only pages with updated slots use private memory.
+//! line. An offset, in units of 8 bytes, and its check form a [`Pointer`]. The sorted part holds slot numbers rather
+//! than offsets, so an update changes only one slot. The file is mapped copy-on-write: an update stores the key's
+//! newest offset directly in its slot, and only pages with updated slots use private memory.
 //!
 //! The kernel may drop a page of the mapping and read it again at any time, so verifying the file once is not enough.
 //! Opening an image also computes a checksum of each *line* of 64 bytes, which stays on the heap, and every read checks
@@ -20,6 +20,7 @@ mod builder;
 
 pub use builder::ImageBuilder;
 
+use super::record::Pointer;
 use crate::env::map::{Needed, PrivateBytes};
 use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, RECORD_ALIGN, SegmentId};
@@ -31,8 +32,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: &[u8; 8] = b"SKINKIDX";
 /// Length of a bucket, and of a line of the sorted part.
 const LINE: usize = 64;
-const PLACES: usize = 12;
-const OFFSETS: usize = 16;
+const PLACES: usize = 9;
+const CHECKS: usize = 10;
+const OFFSETS: usize = 28;
+/// About the most bytes that a key takes in a new image.
+pub(super) const MAX_BYTES_PER_KEY: u64 = 16;
 /// Overflow buckets after the last home bucket.
 const SPARE_BUCKETS: usize = 8;
 
@@ -127,17 +131,29 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// Returns the record offset in a place of a bucket, or 0 if the place is free.
 #[inline]
-fn offset_in(bucket: &[u8], place: usize) -> u64 {
-    u64::from(u32_at(bucket, OFFSETS + place * 4)) * RECORD_ALIGN
+fn is_free(bucket: &[u8], place: usize) -> bool {
+    u32_at(bucket, OFFSETS + place * 4) == 0
+}
+
+/// Returns the pointer in a place of a bucket, or [`Pointer::NONE`] if the place is free.
+#[inline]
+fn pointer_in(bucket: &[u8], place: usize) -> Pointer {
+    let check = u16::from_le_bytes([bucket[CHECKS + place * 2], bucket[CHECKS + place * 2 + 1]]);
+    Pointer::new(u64::from(u32_at(bucket, OFFSETS + place * 4)) * RECORD_ALIGN, check)
+}
+
+/// Returns the pointers of a bucket.
+fn pointers_in(bucket: &[u8]) -> impl Iterator<Item = Pointer> {
+    (0..PLACES).filter(|place| !is_free(bucket, *place)).map(|place| pointer_in(bucket, place))
 }
 
 #[inline]
-fn set_offset_in(bucket: &mut [u8], place: usize, offset: u64) {
-    let unit = offset / RECORD_ALIGN;
+fn set_pointer_in(bucket: &mut [u8], place: usize, pointer: Pointer) {
+    let (offset, unit) = (pointer.offset(), pointer.offset() / RECORD_ALIGN);
     assert!(offset.is_multiple_of(RECORD_ALIGN) && unit != 0 && u32::try_from(unit).is_ok(), "offset {offset}");
     bucket[OFFSETS + place * 4..][..4].copy_from_slice(&(unit as u32).to_le_bytes());
+    bucket[CHECKS + place * 2..][..2].copy_from_slice(&pointer.check().to_le_bytes());
 }
 
 /// Copies the line at the start of `bytes`. The last line of an image is padded with zeros.
@@ -187,6 +203,11 @@ impl Image {
         self.dimensions.entries
     }
 
+    /// Returns the bytes of its file, or 0 if it has none.
+    pub fn file_len(&self) -> u64 {
+        if self.start == 0 { 0 } else { self.bytes.len() as u64 }
+    }
+
     #[inline]
     fn unverified_line(&self, number: usize) -> Line {
         first_line(&self.bytes[self.start + number * LINE..])
@@ -198,11 +219,17 @@ impl Image {
         if checksum(&line) == self.checksums[number] { Ok(line) } else { Err(BadLine(number)) }
     }
 
-    /// Sets the newest offset of a slot.
-    pub fn set(&mut self, slot: Slot, offset: u64) {
+    /// Returns the sum of all pointers, for an image that has just been verified or built.
+    pub fn pointer_sum(&self) -> u64 {
+        let buckets = self.bytes[self.start..].chunks_exact(LINE).take(self.dimensions.buckets());
+        buckets.flat_map(pointers_in).fold(0, |sum, pointer| sum.wrapping_add(pointer.to_bits()))
+    }
+
+    /// Points a slot to its key's newest record.
+    pub fn set(&mut self, slot: Slot, pointer: Pointer) {
         let mut bucket = self.unverified_line(slot.bucket());
         let before = checksum(&bucket);
-        set_offset_in(&mut bucket, slot.place(), offset);
+        set_pointer_in(&mut bucket, slot.place(), pointer);
         // If the bucket was damaged, it still fails its check afterwards.
         self.checksums[slot.bucket()] ^= before ^ checksum(&bucket);
         self.bytes[self.start + slot.bucket() * LINE..][..LINE].copy_from_slice(&bucket);
@@ -225,15 +252,15 @@ impl Image {
     pub fn guess(&self, digest: u32) -> Option<u64> {
         let buckets = self.bytes[self.start..].as_chunks().0;
         let Ok(found) = self.probe::<&Line, Infallible>(digest, |number| Ok(&buckets[number]), |_| Ok(true));
-        found.map(|(_, offset)| offset)
+        found.map(|(_, pointer)| pointer.offset())
     }
 
-    /// Finds a key's slot among those with its tag. `is_it` tests whether the record at an offset has the key.
+    /// Finds a key's slot among those with its tag. `is_it` tests whether a record has the key.
     #[inline]
     pub fn find<E: From<BadLine>>(
         &self,
         digest: u32,
-        is_it: impl FnMut(u64) -> Result<bool, E>,
+        is_it: impl FnMut(Pointer) -> Result<bool, E>,
     ) -> Result<Option<Slot>, E> {
         Ok(self.probe(digest, |number| Ok(self.line(number)?), is_it)?.map(|(slot, _)| slot))
     }
@@ -243,45 +270,45 @@ impl Image {
         &self,
         digest: u32,
         bucket_at: impl Fn(usize) -> Result<B, E>,
-        mut is_it: impl FnMut(u64) -> Result<bool, E>,
-    ) -> Result<Option<(Slot, u64)>, E> {
+        mut is_it: impl FnMut(Pointer) -> Result<bool, E>,
+    ) -> Result<Option<(Slot, Pointer)>, E> {
         let tag = digest as u8;
         for number in self.dimensions.home(digest)..self.dimensions.buckets() {
             let bucket = bucket_at(number)?;
             let bucket: &Line = bucket.borrow();
             for place in 0..PLACES {
-                if bucket[place] == tag {
-                    let offset = offset_in(bucket, place);
-                    if offset != 0 && is_it(offset)? {
-                        return Ok(Some((Slot::new(number, place), offset)));
+                if bucket[place] == tag && !is_free(bucket, place) {
+                    let pointer = pointer_in(bucket, place);
+                    if is_it(pointer)? {
+                        return Ok(Some((Slot::new(number, place), pointer)));
                     }
                 }
             }
-            if offset_in(bucket, PLACES - 1) == 0 {
+            if is_free(bucket, PLACES - 1) {
                 break;
             }
         }
         Ok(None)
     }
 
-    /// Returns the record offset of the key at `position` in key order.
-    pub fn sorted(&self, position: usize) -> Result<u64, BadLine> {
+    /// Returns the record of the key at `position` in key order.
+    pub fn sorted(&self, position: usize) -> Result<Pointer, BadLine> {
         let at = self.dimensions.sorted_at(position);
         let slot = Slot(u32_at(&self.line(at / LINE)?, at % LINE));
-        Ok(offset_in(&self.line(slot.bucket())?, slot.place()))
+        Ok(pointer_in(&self.line(slot.bucket())?, slot.place()))
     }
 
-    /// Returns about `limit` offsets of keys with digests in `digest..end`, and the digest (at most 2^32) below which
+    /// Returns about `limit` records of keys with digests in `digest..end`, and the digest (at most 2^32) below which
     /// the result is complete. The result may also include keys with other digests.
-    pub fn offsets_between(&self, digest: u32, end: u64, limit: usize) -> Result<(Vec<u64>, u64), BadLine> {
-        let (mut offsets, dimensions) = (Vec::new(), self.dimensions);
+    pub fn pointers_between(&self, digest: u32, end: u64, limit: usize) -> Result<(Vec<Pointer>, u64), BadLine> {
+        let (mut pointers, dimensions) = (Vec::new(), self.dimensions);
         if dimensions.home_buckets == 0 {
-            return Ok((offsets, 1 << 32));
+            return Ok((pointers, 1 << 32));
         }
         let mut take = |number: usize| {
             let bucket = self.line(number)?;
-            offsets.extend((0..PLACES).map(|place| offset_in(&bucket, place)).filter(|&offset| offset != 0));
-            Ok((offsets.len(), offset_in(&bucket, PLACES - 1) != 0))
+            pointers.extend(pointers_in(&bucket));
+            Ok((pointers.len(), !is_free(&bucket, PLACES - 1)))
         };
         let mut number = dimensions.home(digest);
         let (mut found, mut is_full) = take(number)?;
@@ -296,7 +323,7 @@ impl Image {
             (_, is_full) = take(number)?;
             number += 1;
         }
-        Ok((offsets, covered))
+        Ok((pointers, covered))
     }
 
     /// Returns a verified heap copy that can be extended while this image is in use.
@@ -310,32 +337,21 @@ impl Image {
     }
 
     /// Returns whether lookups and scans find exactly the keys of the sorted part, and `digest_of` accepts them all.
-    /// That is called with each offset in key order, and returns the key's digest, or `None` if the offset is wrong.
-    pub fn is_consistent(&self, mut digest_of: impl FnMut(u64) -> Option<u32>) -> Result<bool, BadLine> {
+    /// That is called with each pointer in key order, and returns the key's digest, or `None` if the pointer is wrong.
+    pub fn is_consistent(&self, mut digest_of: impl FnMut(Pointer) -> Option<u32>) -> Result<bool, BadLine> {
         for position in 0..self.len() {
-            let offset = self.sorted(position)?;
-            let Some(digest) = digest_of(offset) else { return Ok(false) };
-            if self.find(digest, |other| Ok(other == offset))?.is_none() {
+            let pointer = self.sorted(position)?;
+            let Some(digest) = digest_of(pointer) else { return Ok(false) };
+            if self.find(digest, |other| Ok(other == pointer))?.is_none() {
                 return Ok(false);
             }
         }
         let mut used = 0;
         for number in 0..self.dimensions.buckets() {
             let bucket = self.line(number)?;
-            used += (0..PLACES).filter(|&place| offset_in(&bucket, place) != 0).count();
+            used += pointers_in(&bucket).count();
         }
         Ok(used == self.len())
-    }
-
-    /// Replaces the totals in the header of an encoded image. The checksum of the rest stays as it is.
-    ///
-    /// # Errors
-    /// The header is invalid.
-    pub fn with_totals(mut bytes: Vec<u8>, totals: super::Totals) -> Result<Vec<u8>, String> {
-        let page = bytes.get_mut(..PAGE_LEN).ok_or("index image is shorter than its header")?;
-        let header = ImageHeader::decode(page)?;
-        page.copy_from_slice(&ImageHeader { totals, ..header }.encode());
-        Ok(bytes)
     }
 
     /// Makes an encoded image pass its checksum, whatever its buckets and slots are.

@@ -11,18 +11,19 @@ use super::backup_backed::{self, BackupBacked};
 use super::file::{AppendFile, RecordFile};
 use super::image::Image;
 use super::installed::{ImageAt, Installed};
-use super::rebuild::{DISAGREES, ImageRepairs};
+use super::rebuild::{DISAGREES, ImageRepairs, OUTDATED};
 use super::{SegmentCut, Totals};
 use crate::env::map::Appender;
 use crate::env::{Environment, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
-use crate::key::{Generation, SegmentId};
+use crate::key::{FileId, Generation, SegmentId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 pub(crate) const SEGMENT_MAGIC: &[u8; 8] = b"SKINKSEG";
 
@@ -37,6 +38,8 @@ pub struct SegmentFileHeader {
     pub segment: SegmentId,
     /// The generation.
     pub generation: Generation,
+    /// The id that the records' checksums depend on.
+    pub file: FileId,
     /// Total number of segments.
     pub segments: u16,
     /// Version of the key hash.
@@ -47,8 +50,8 @@ pub struct SegmentFileHeader {
 
 impl fmt::Display for SegmentFileHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let SegmentFileHeader { segment, generation, segments, hash_version, seed } = self;
-        write!(f, "segment {segment} of {segments}, generation {generation}, ")?;
+        let SegmentFileHeader { segment, generation, file, segments, hash_version, seed } = self;
+        write!(f, "segment {segment} of {segments}, generation {generation}, file id {:016x}, ", file.0)?;
         write!(f, "hash version {hash_version}, seed {seed:016x}")
     }
 }
@@ -69,6 +72,8 @@ pub(crate) struct Place {
     pub(crate) backup_backed: Arc<BackupBacked>,
     /// Maximum length of a segment file, in bytes.
     pub(crate) capacity: u64,
+    /// The free bytes of the disk that preallocation and index images must leave (S6).
+    pub(crate) reserved_bytes: Arc<AtomicU64>,
 }
 
 impl Place {
@@ -100,26 +105,32 @@ impl Place {
         self.images.join(Place::image_name(segment, generation))
     }
 
-    pub(super) fn header(&self, segment: SegmentId, generation: Generation) -> SegmentFileHeader {
+    pub(super) fn header(&self, segment: SegmentId, generation: Generation, file: FileId) -> SegmentFileHeader {
         SegmentFileHeader {
             segment,
             generation,
+            file,
             segments: self.segments,
             hash_version: crate::key::HASH_VERSION,
             seed: self.seed,
         }
     }
 
+    /// Draws the id of a new segment file.
+    pub(super) fn new_file_id(&self) -> FileId {
+        FileId((self.environment.random)())
+    }
+
     /// Encodes the first page of a segment file.
-    pub(crate) fn header_page(&self, segment: SegmentId, generation: Generation) -> Vec<u8> {
-        page::encode_page(SEGMENT_MAGIC, &self.header(segment, generation))
+    pub(crate) fn header_page(&self, segment: SegmentId, generation: Generation, file: FileId) -> Vec<u8> {
+        page::encode_page(SEGMENT_MAGIC, &self.header(segment, generation, file))
     }
 }
 
 /// Creates the file of a new generation and reserves `len` bytes for records.
 pub(super) fn create_file(place: &Place, id: SegmentId, generation: Generation, len: u64) -> Result<AppendFile, Fault> {
     let path = place.segment_path(id, generation);
-    let disk = &place.environment.disk;
+    let (disk, file_id) = (&place.environment.disk, place.new_file_id());
     let attempt = || -> std::io::Result<Appender> {
         let file = match disk.open(&path, Open::CreateNew) {
             // Left by an attempt that ran out of disk space or crashed.
@@ -131,12 +142,13 @@ pub(super) fn create_file(place: &Place, id: SegmentId, generation: Generation, 
         };
         let mut appender = file.map_append(place.capacity, 0)?;
         appender.set_cache_share(place.cache_share());
+        appender.set_reserved_bytes(Arc::clone(&place.reserved_bytes));
         appender.reserve(PAGE_LEN as u64 + len)?;
-        let header = place.header_page(id, generation);
+        let header = place.header_page(id, generation, file_id);
         appender.append(PAGE_LEN, |room| room.copy_from_slice(&header));
         Ok(appender)
     };
-    Ok(AppendFile::new(attempt().map_err(Fault::io("creating", &path))?, path))
+    Ok(AppendFile::new(attempt().map_err(Fault::io("creating", &path))?, file_id, path))
 }
 
 /// Installs a segment at a cut.
@@ -151,7 +163,8 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
         false => map(place, cut, &path)?,
     };
     appender.set_cache_share(place.cache_share());
-    let file = AppendFile::new(appender, path);
+    appender.set_reserved_bytes(Arc::clone(&place.reserved_bytes));
+    let file = AppendFile::new(appender, cut.file, path);
     check_header(place, id, cut.generation, &file)?;
     installed.file = RecordFile::Appended(file);
     let _read_around = installed.file.read_around();
@@ -161,8 +174,9 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
     if let Some(path) = image_path {
         match open_image(place, id, cut.generation, &path) {
             Ok(Some((covered, totals, image))) if covered <= cut.length => {
+                installed.pointer_sum = image.pointer_sum();
                 (installed.image, installed.image_at) = (image.into(), ImageAt::Checkpoint);
-                (installed.totals, installed.covered_totals) = (totals, totals);
+                installed.totals = totals;
                 let Err(fault) = installed.index_tail(covered, cut) else { return Ok(installed) };
                 if !installed.has_intact_records(covered, cut.length) {
                     return Err(fault);
@@ -204,6 +218,9 @@ impl Installed {
             let what = format!("S3: records add up to {}, but the checkpoint has {}", self.totals, cut.totals);
             return Err(self.damaged(cut.length, &what));
         }
+        if self.pointer_sum != cut.pointer_sum {
+            return Err(self.damaged(cut.length, OUTDATED));
+        }
         Ok(())
     }
 
@@ -229,7 +246,7 @@ fn check_header(place: &Place, id: SegmentId, generation: Generation, file: &App
     let page = file.appender.get(0, PAGE_LEN).ok_or_else(|| file.damaged(0, "file is shorter than its header"))?;
     let header: SegmentFileHeader =
         page::decode(SEGMENT_MAGIC, page).map_err(|error| file.damaged(0, &error.to_string()))?;
-    let expected = place.header(id, generation);
+    let expected = place.header(id, generation, file.id);
     if header != expected {
         return Err(file.damaged(0, &format!("file header is ({header}), expected ({expected})")));
     }

@@ -1,7 +1,7 @@
 //! One generation of a segment's file with its index, ready to execute commands on.
 //!
 //! The index is the [image](super::image) and the [delta](super::delta); each key is in exactly one of the
-//! two, with the offset of its newest record. Tombstones stay in the index until compaction, so that an
+//! two, with a pointer to its newest record. Tombstones stay in the index until compaction, so that an
 //! older cut can be read by walking the chain of versions from any key.
 //!
 //! A version is updated in place by a successor of the same length ([`Installed::append`]) if it is in no cut, is not
@@ -14,7 +14,7 @@ use super::expiry_map::ExpiryMap;
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, Slot};
 use super::rebuild::ReadError;
-use super::record::{Content, Head, Kind, Record};
+use super::record::{Content, Head, Kind, Pointer, Record};
 use super::totals::{Contribution, SpaceCount};
 use super::zone_map::ZoneMap;
 use super::{SegmentCut, Totals, install};
@@ -33,7 +33,7 @@ use std::sync::Arc;
 /// Location of a segment's index image file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ImageAt {
-    /// No image file exists.
+    /// No usable image file exists.
     Nowhere,
     /// In the newest checkpoint, which passes it on to the next one.
     Checkpoint,
@@ -65,15 +65,13 @@ pub(crate) struct Installed {
     pub(super) unreadable: Cell<Option<u64>>,
     /// Length of the file that the image on disk covers.
     pub(super) covered: u64,
-    /// Totals of the covered prefix, ignoring versions appended after it.
-    pub(super) covered_totals: Totals,
-    /// Whether `covered_totals` differs from the totals in the image file.
-    pub(super) is_image_stale: bool,
     /// Location of the image file.
     pub(super) image_at: ImageAt,
     /// File length covered by the image in use. That image exists only in memory if the disk was full.
     pub(super) imaged: u64,
     pub(super) delta: Delta,
+    /// See [`SegmentCut::pointer_sum`].
+    pub(super) pointer_sum: u64,
     pub(super) totals: Totals,
     /// Tombstone GC horizon: the revision of the newest tombstone that compaction dropped.
     pub(super) tombstone_horizon: Revision,
@@ -94,11 +92,10 @@ impl Installed {
             last_indexed: 0,
             unreadable: Cell::default(),
             covered: 0,
-            covered_totals: Totals::default(),
-            is_image_stale: false,
             image_at: ImageAt::Nowhere,
             imaged: 0,
             delta: Delta::default(),
+            pointer_sum: 0,
             totals: Totals::default(),
             tombstone_horizon: Revision::default(),
             zone_map: ZoneMap::default(),
@@ -128,7 +125,13 @@ impl Installed {
     /// Returns this segment's part of a cut taken now.
     #[inline]
     pub fn cut(&self) -> SegmentCut {
-        SegmentCut { generation: self.generation, length: self.length(), totals: self.totals }
+        SegmentCut {
+            generation: self.generation,
+            file: self.file.id(),
+            length: self.length(),
+            pointer_sum: self.pointer_sum,
+            totals: self.totals,
+        }
     }
 
     /// Returns the count of one space.
@@ -177,7 +180,7 @@ impl Installed {
         }
         let found = image.guess(digest).or_else(|| {
             let Ok(found) = self.delta.find(digest, |_| Ok::<bool, Infallible>(true));
-            found.map(|(_, offset)| offset)
+            found.map(|(_, pointer)| pointer.offset())
         });
         match found {
             Some(offset) if offset >= frozen || access == Access::Read => needed(appender.needed(offset, len)),
@@ -199,36 +202,36 @@ impl Installed {
         }
         let len = self.usual_len();
         let mut record = None;
-        let mut is_it = |offset| {
-            if offset >= whole_from {
-                file.ask(offset, len);
+        let mut is_it = |pointer: Pointer| {
+            if pointer.offset() >= whole_from {
+                file.ask(pointer.offset(), len);
             }
-            let candidate = file.record(offset)?;
+            let candidate = file.follow(pointer)?;
             // Tags and digests can collide, so compare the key.
             if candidate.key == key {
                 record = Some(candidate);
             }
             Ok::<bool, Fault>(record.is_some())
         };
-        let found = match self.read_image(|image| image.find(hash.digest(), |offset| Ok(is_it(offset)?)))? {
+        let found = match self.read_image(|image| image.find(hash.digest(), |pointer| Ok(is_it(pointer)?)))? {
             Some(slot) => Some(Found::Image(slot)),
             None => self.delta.find(hash.digest(), &mut is_it)?.map(|(slot, _)| Found::Delta(slot)),
         };
         Ok(found.zip(record))
     }
 
-    /// Finds the slot that points to `offset`, without reading any record.
-    fn find_offset(&self, hash: KeyHash, offset: u64) -> Result<Option<Found>, Fault> {
-        if let Some(slot) = self.read_image(|image| image.find(hash.digest(), |other| Ok(other == offset)))? {
+    /// Finds the slot that has a pointer, without reading any record.
+    fn find_pointer(&self, hash: KeyHash, pointer: Pointer) -> Result<Option<Found>, Fault> {
+        if let Some(slot) = self.read_image(|image| image.find(hash.digest(), |other| Ok(other == pointer)))? {
             return Ok(Some(Found::Image(slot)));
         }
-        let Ok(found) = self.delta.find(hash.digest(), |other| Ok::<_, Infallible>(other == offset));
+        let Ok(found) = self.delta.find(hash.digest(), |other| Ok::<_, Infallible>(other == pointer));
         Ok(found.map(|(slot, _)| Found::Delta(slot)))
     }
 
-    /// Returns whether the record at `offset`, whose key hashes to `hash`, is that key's newest version.
-    pub(super) fn is_newest(&self, hash: KeyHash, offset: u64) -> Result<bool, Fault> {
-        Ok(self.find_offset(hash, offset)?.is_some())
+    /// Returns whether a record, whose key hashes to `hash`, is that key's newest version.
+    pub(super) fn is_newest(&self, hash: KeyHash, pointer: Pointer) -> Result<bool, Fault> {
+        Ok(self.find_pointer(hash, pointer)?.is_some())
     }
 
     /// Returns a key's newest record, which may be a tombstone.
@@ -237,21 +240,21 @@ impl Installed {
         Ok(self.find(hash, key, u64::MAX)?.map(|(_, record)| record))
     }
 
-    /// Returns the offsets of the newest records of all keys with this hash, including tombstones.
-    pub(crate) fn offsets_with(&self, hash: KeyHash) -> Result<Vec<u64>, Fault> {
-        let look = |offset, offsets: &mut Vec<u64>| {
-            if self.hash(self.record(offset)?.key) == hash {
-                offsets.push(offset);
+    /// Returns the newest records of all keys with this hash, including tombstones.
+    pub(crate) fn pointers_with(&self, hash: KeyHash) -> Result<Vec<Pointer>, Fault> {
+        let look = |pointer, pointers: &mut Vec<Pointer>| {
+            if self.hash(self.follow(pointer)?.key) == hash {
+                pointers.push(pointer);
             }
             Ok::<bool, Fault>(false)
         };
-        let mut offsets = self.read_image(|image| {
-            let mut offsets = Vec::new();
-            image.find::<ReadError>(hash.digest(), |offset| Ok(look(offset, &mut offsets)?))?;
-            Ok(offsets)
+        let mut pointers = self.read_image(|image| {
+            let mut pointers = Vec::new();
+            image.find::<ReadError>(hash.digest(), |pointer| Ok(look(pointer, &mut pointers)?))?;
+            Ok(pointers)
         })?;
-        self.delta.find(hash.digest(), |offset| look(offset, &mut offsets))?;
-        Ok(offsets)
+        self.delta.find(hash.digest(), |pointer| look(pointer, &mut pointers))?;
+        Ok(pointers)
     }
 
     /// Returns a key's newest version in the file.
@@ -277,10 +280,15 @@ impl Installed {
 
     pub(crate) fn stored_of<'a>(&'a self, record: &Record<'a>) -> Result<Option<Stored<'a>>, Fault> {
         self.file.load(record);
-        record.stored().map_err(|what| self.damaged(record.offset, what))
+        record.stored().map_err(|what| self.damaged(record.offset(), what))
     }
 
-    /// Reads the record at an offset obtained from the index.
+    /// Reads a record that the index points to.
+    pub(crate) fn follow(&self, pointer: Pointer) -> Result<Record<'_>, Fault> {
+        self.file.follow(pointer)
+    }
+
+    /// Reads the record that starts at an offset.
     pub(crate) fn record(&self, offset: u64) -> Result<Record<'_>, Fault> {
         self.file.record(offset)
     }
@@ -318,7 +326,7 @@ impl Installed {
     /// # Errors
     /// The replaced version is corrupt.
     pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, frozen: u64) -> Result<(), Fault> {
-        self.write(hash, key, Head::new(key, content, 0), content.value.unwrap_or_default(), frozen)
+        self.write(hash, key, Head::new(key, content), content.value.unwrap_or_default(), frozen)
     }
 
     /// Like [`Installed::append`], but takes a prepared head and fills in its `previous` field.
@@ -330,28 +338,33 @@ impl Installed {
         value: &[u8],
         frozen: u64,
     ) -> Result<(), Fault> {
-        let frozen = frozen.max(self.given());
-        let previous = self.find(hash, key, frozen)?.map(|(found, record)| (found, record.offset, record.head));
+        let (file, frozen) = (self.file.id(), frozen.max(self.given()));
+        let previous = self.find(hash, key, frozen)?.map(|(found, record)| (found, record.pointer, record.head));
         if head.kind == Kind::Tombstone && previous.is_none_or(|(_, _, old)| old.kind == Kind::Tombstone) {
             return Ok(());
         }
-        if let Some((_, offset, old)) = &previous
-            && *offset >= frozen
+        let mut pointer = Pointer::NONE;
+        if let Some((found, old_pointer, old)) = &previous
+            && old_pointer.offset() >= frozen
             && (old.kind, old.record_len) == (head.kind, head.record_len)
         {
-            let head = Head { previous: old.previous, ..head };
-            if self.appender().overwrite(*offset, head.record_len as usize, |room| head.write(key.name, value, room)) {
-                self.zone_map.note(*offset, head.revision.instance());
-                self.expiry_map.note(*offset, head.expires_at_ms);
-                self.count_overwritten(*offset, key.space, Contribution::of(old, hash), Contribution::of(&head, hash));
+            let (head, offset) = (Head { previous: old.previous, ..head }, old_pointer.offset());
+            let write = |room: &mut [u8]| pointer = head.write(key.name, value, file, offset, room);
+            if self.appender().overwrite(offset, head.record_len as usize, write) {
+                self.zone_map.note(offset, head.revision.instance());
+                self.expiry_map.note(offset, head.expires_at_ms);
+                self.count_overwritten(offset, key.space, Contribution::of(old, hash), Contribution::of(&head, hash));
+                self.set_newest(hash, Some((*found, *old_pointer)), pointer);
                 return Ok(());
             }
         }
-        let head = Head { previous: previous.map_or(0, |(_, offset, _)| offset), ..head };
-        let offset = self.appender().append(head.record_len as usize, |room| head.write(key.name, value, room));
+        let head = Head { previous: previous.map_or(Pointer::NONE, |(_, pointer, _)| pointer), ..head };
+        let offset = self.appender().tail();
+        let write = |room: &mut [u8]| pointer = head.write(key.name, value, file, offset, room);
+        self.appender().append(head.record_len as usize, write);
         self.zone_map.note(offset, head.revision.instance());
         self.expiry_map.note(offset, head.expires_at_ms);
-        self.point_to(hash, previous.map(|(found, _, old)| (found, old)), &head, offset);
+        self.point_to(hash, previous, &head, pointer);
         Ok(())
     }
 
@@ -360,8 +373,8 @@ impl Installed {
         if offset < self.covered {
             // A checkpoint's image covers only data below a cut.
             assert_eq!(self.image_at, ImageAt::Images, "S1: what a checkpoint's image covers is not overwritten");
-            self.covered_totals.replace(space, old, new);
-            self.is_image_stale = true;
+            // The image's file still points to the replaced version.
+            (self.image_at, self.covered) = (ImageAt::Nowhere, 0);
         }
     }
 
@@ -369,48 +382,51 @@ impl Installed {
     pub(super) fn index_record(&mut self, offset: u64) -> Result<u64, Fault> {
         let record = self.record(offset)?;
         self.stored_of(&record)?;
-        let (head, end, hash) = (record.head, record.end(), self.hash(record.key));
-        let previous = self.find(hash, record.key, u64::MAX)?.map(|(found, record)| (found, record.head));
-        self.point_to(hash, previous, &head, offset);
+        let (head, pointer, end, hash) = (record.head, record.pointer, record.end(), self.hash(record.key));
+        let previous =
+            self.find(hash, record.key, u64::MAX)?.map(|(found, record)| (found, record.pointer, record.head));
+        self.point_to(hash, previous, &head, pointer);
         Ok(end)
     }
 
     /// Like [`Installed::index_record`], but avoids reading other records, which may need disk reads: the key's slot is
-    /// identified by the offset of the previous version. Only if `counts` is set does it read that version and maintain
-    /// the totals.
+    /// identified by the pointer to the previous version. Only if `counts` is set does it read that version and
+    /// maintain the totals.
     pub(super) fn follow_record(&mut self, offset: u64, counts: bool) -> Result<u64, Fault> {
         let record = self.record(offset)?;
         self.stored_of(&record)?;
-        let (head, end, hash) = (record.head, record.end(), self.hash(record.key));
+        let (head, pointer, end, hash) = (record.head, record.pointer, record.end(), self.hash(record.key));
         if hash.segment(self.place.segments) != self.id {
             return Err(self.damaged(offset, "record key belongs to another segment"));
         }
-        let found = self.find_offset(hash, head.previous)?;
-        if found.is_none() && head.previous != 0 {
+        let found = self.find_pointer(hash, head.previous)?;
+        if found.is_none() && head.previous != Pointer::NONE {
             return Err(self.damaged(offset, "record does not point to its key's previous version"));
         }
         self.expiry_map.note(offset, head.expires_at_ms);
         if counts {
-            let previous = found.map(|found| self.record(head.previous).map(|old| (found, old.head))).transpose()?;
-            self.point_to(hash, previous, &head, offset);
+            let old = |found| self.follow(head.previous).map(|old| (found, old.pointer, old.head));
+            self.point_to(hash, found.map(old).transpose()?, &head, pointer);
         } else {
-            self.set_newest(hash, found, offset);
+            self.set_newest(hash, found.map(|found| (found, head.previous)), pointer);
         }
         Ok(end)
     }
 
-    fn point_to(&mut self, hash: KeyHash, previous: Option<(Found, Head)>, head: &Head, offset: u64) {
-        let old = previous.map_or_else(Contribution::default, |(_, old)| Contribution::of(&old, hash));
+    fn point_to(&mut self, hash: KeyHash, previous: Option<(Found, Pointer, Head)>, head: &Head, pointer: Pointer) {
+        let old = previous.map_or_else(Contribution::default, |(_, _, old)| Contribution::of(&old, hash));
         self.totals.replace(head.space, old, Contribution::of(head, hash));
-        self.set_newest(hash, previous.map(|(found, _)| found), offset);
+        self.set_newest(hash, previous.map(|(found, old, _)| (found, old)), pointer);
     }
 
-    fn set_newest(&mut self, hash: KeyHash, found: Option<Found>, offset: u64) {
-        self.last_indexed = offset;
-        match found {
-            Some(Found::Image(slot)) => self.image.get_mut().set(slot, offset),
-            Some(Found::Delta(slot)) => self.delta.set(slot, offset),
-            None => self.delta.insert(hash.digest(), offset),
+    fn set_newest(&mut self, hash: KeyHash, previous: Option<(Found, Pointer)>, pointer: Pointer) {
+        self.last_indexed = self.last_indexed.max(pointer.offset());
+        let old = previous.map_or(0, |(_, old)| old.to_bits());
+        self.pointer_sum = self.pointer_sum.wrapping_sub(old).wrapping_add(pointer.to_bits());
+        match previous {
+            Some((Found::Image(slot), _)) => self.image.get_mut().set(slot, pointer),
+            Some((Found::Delta(slot), _)) => self.delta.set(slot, pointer),
+            None => self.delta.insert(hash.digest(), pointer),
         }
     }
 
@@ -426,7 +442,7 @@ impl Installed {
     /// Prepares the file for writeback up to `end`: drops its page table entries to make writeback cheap
     /// ([`Appender::forget`]) and disables in-place updates below that offset. Returns the file and its path.
     pub(crate) fn begin_writeback(&mut self, end: u64) -> Option<(Arc<dyn DiskFile>, Arc<PathBuf>)> {
-        let RecordFile::Appended(AppendFile { appender, path, given }) = &mut self.file else { return None };
+        let RecordFile::Appended(AppendFile { appender, path, given, .. }) = &mut self.file else { return None };
         let end = end.clamp(*given, appender.tail());
         appender.forget(*given, end - *given);
         *given = end;

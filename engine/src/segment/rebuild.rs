@@ -5,12 +5,13 @@
 //!                         `- later, in maintenance: replace the image's files, and report the corruption
 //! ```
 //!
-//! The new image has the same keys and offsets as the old one should have, so the rest of the index stays valid, and no
-//! caller notices. A damaged image therefore causes a fault only if the records are corrupt too.
+//! The new image has the same keys and pointers as the old one should have, so the rest of the index stays valid, and
+//! no caller notices. A damaged image therefore causes a fault only if the records are corrupt too.
 
 use super::Place;
 use super::image::{BadLine, Image, ImageBuilder};
 use super::installed::{ImageAt, Installed};
+use super::record::Pointer;
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
 use crate::key::{Key, SegmentId};
@@ -24,6 +25,9 @@ const MAX_UNREPORTED: usize = 64;
 
 /// Describes an image that passes its checksums but is wrong.
 pub(super) const DISAGREES: &str = "index image does not match the segment's records";
+
+/// Describes records that pass their checksums, but are not those that were last written.
+pub(super) const OUTDATED: &str = "a record is outdated: the disk has lost a write";
 
 /// The repairs of a data directory's index images.
 #[derive(Default)]
@@ -108,28 +112,32 @@ impl Installed {
         Ok(())
     }
 
-    /// Returns the digest and the newest offset of each key that belongs in the image, in key order. Reads no values.
-    fn image_entries(&self) -> Result<Vec<(u32, u64)>, Fault> {
+    /// Returns the digest and the newest record of each key that belongs in the image, in key order. Reads no values.
+    fn image_entries(&self) -> Result<Vec<(u32, Pointer)>, Fault> {
         // Otherwise each request would read all the records before the corrupt one again.
         if let Some(offset) = self.unreadable.get() {
             self.record(offset)?;
         }
         let _read_around = self.file.read_around();
-        let mut newest = HashMap::<Key<'_>, u64, RandomState>::default();
+        let mut newest = HashMap::<Key<'_>, Pointer, RandomState>::default();
         let mut offset = PAGE_LEN as u64;
         while offset < self.imaged || offset <= self.last_indexed {
             let record = self.record(offset).inspect_err(|_| self.unreadable.set(Some(offset)))?;
             // Keys that first appear after the image are in the delta.
             if offset < self.imaged || newest.contains_key(&record.key) {
-                let previous = newest.insert(record.key, offset).unwrap_or(0);
+                let previous = newest.insert(record.key, record.pointer).unwrap_or_default();
                 if record.head.previous != previous {
                     return Err(self.damaged(offset, "record does not point to its key's previous version"));
                 }
             }
             offset = record.end();
         }
-        let mut keys: Vec<(Key<'_>, u64)> = newest.into_iter().collect();
+        let pointers = newest.values().copied().chain(self.delta.pointers().map(|(_, pointer)| pointer));
+        if pointers.fold(0_u64, |sum, pointer| sum.wrapping_add(pointer.to_bits())) != self.pointer_sum {
+            return Err(self.damaged(offset, OUTDATED));
+        }
+        let mut keys: Vec<(Key<'_>, Pointer)> = newest.into_iter().collect();
         keys.sort_unstable();
-        Ok(keys.into_iter().map(|(key, offset)| (self.hash(key).digest(), offset)).collect())
+        Ok(keys.into_iter().map(|(key, pointer)| (self.hash(key).digest(), pointer)).collect())
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! | offset | bytes | field | |
 //! | --- | --- | --- | --- |
-//! | 0 | 4 | head_crc | CRC-32 over bytes 4..48 and the key |
+//! | 0 | 4 | head_checksum | of bytes 4..48 and the key, at this offset of this file |
 //! | 4 | 4 | record_len | whole record with padding to 8 bytes |
-//! | 8 | 8 | previous | offset of this key's previous version in the file, 0 for none |
+//! | 8 | 8 | previous | a [`Pointer`] to this key's previous version in the file, 0 for none |
 //! | 16 | 1 | kind | 1 put, 2 tombstone |
 //! | 17 | 1 | type | a [`ValueType`]; 0 for a tombstone |
 //! | 18 | 2 | key_len | |
 //! | 20 | 4 | value_len | |
-//! | 24 | 4 | value_crc | CRC-32 over the value |
+//! | 24 | 4 | value_checksum | of the value alone |
 //! | 28 | 1 | space | |
 //! | 29 | 1 | has_nodes | 1 for the head of a collection with nodes, otherwise 0 |
 //! | 30 | 2 | reserved | 0 |
@@ -20,12 +20,57 @@
 //! All integers are little-endian. There are two checksums so that an update can verify the version it replaces without
 //! reading the old value. Together they cover every byte except the padding, which a full file check verifies to be
 //! zero.
+//!
+//! A record is valid only where it was written. A block that the disk has written to the wrong place holds intact
+//! records, which a lookup would otherwise take for those of other keys. The value's checksum does not depend on the
+//! position, because the state digest includes it (S3).
+//!
+//! A write that never reached the disk can leave an older record at the right place: the version before an update in
+//! place, or one from before a crash. Whatever points to a record therefore also holds a part of its checksum.
 
 use crate::command::MAX_KEY_LEN;
 use crate::command::Stored;
-use crate::key::{Key, RECORD_ALIGN, RECORD_HEAD_LEN, Space, ValueType, record_len};
+use crate::key::{FileId, Key, RECORD_ALIGN, RECORD_HEAD_LEN, Space, ValueType, record_len};
 use crate::position::Revision;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// The longest value that is checked with XXH3. CRC-32 costs several times as much for short values, and less for long
+/// ones.
+const MAX_SHORT_VALUE_LEN: usize = 240;
+
+/// Identifies a record within its file: its offset (low 48 bits), and 16 bits of its head's checksum.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Pointer(u64);
+
+impl Pointer {
+    /// Points to no record.
+    pub const NONE: Pointer = Pointer(0);
+    const OFFSET_BITS: u32 = 48;
+
+    /// Creates a pointer from an offset in bytes, and the low bits of a checksum.
+    #[inline]
+    pub fn new(offset: u64, check: u16) -> Pointer {
+        Pointer(offset | u64::from(check) << Pointer::OFFSET_BITS)
+    }
+
+    /// Returns the record's offset in bytes.
+    #[inline]
+    pub fn offset(self) -> u64 {
+        self.0 & ((1 << Pointer::OFFSET_BITS) - 1)
+    }
+
+    /// Returns the bits of the checksum.
+    #[inline]
+    pub fn check(self) -> u16 {
+        (self.0 >> Pointer::OFFSET_BITS) as u16
+    }
+
+    /// Returns both parts as one number.
+    #[inline]
+    pub fn to_bits(self) -> u64 {
+        self.0
+    }
+}
 
 /// Whether a record holds a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,14 +94,14 @@ pub struct Head {
     pub has_nodes: bool,
     /// Total length in bytes, including padding.
     pub record_len: u32,
-    /// Offset of the previous version; 0 for none.
-    pub previous: u64,
+    /// The previous version, or [`Pointer::NONE`].
+    pub previous: Pointer,
     /// Length of the key.
     pub key_len: u16,
     /// Length of the value.
     pub value_len: u32,
-    /// CRC-32 of the value.
-    pub value_crc: u32,
+    /// The [checksum](value_checksum) of the value.
+    pub value_checksum: u32,
     /// Revision of the command that wrote the record.
     pub revision: Revision,
     /// Expiry time in Unix milliseconds; 0 for never.
@@ -73,7 +118,7 @@ fn u64_at(bytes: &[u8; RECORD_HEAD_LEN], at: usize) -> u64 {
 
 impl Head {
     /// Builds the head for a new version and computes its value checksum.
-    pub fn new(key: Key<'_>, content: &Content<'_>, previous: u64) -> Head {
+    pub fn new(key: Key<'_>, content: &Content<'_>) -> Head {
         let Key { space, name: key } = key;
         let (kind, value, expires_at_ms) = match content.value {
             Some(value) => (Kind::Put, value, content.expires_at_ms),
@@ -86,10 +131,10 @@ impl Head {
             space,
             has_nodes: crate::command::Head::has_nodes(content.value_type, value),
             record_len: record_len(key.len(), value.len()) as u32,
-            previous,
+            previous: Pointer::NONE,
             key_len: key.len() as u16,
             value_len: value.len() as u32,
-            value_crc: crc32fast::hash(value),
+            value_checksum: value_checksum(value),
             revision: content.revision,
             expires_at_ms,
         }
@@ -108,33 +153,35 @@ impl Head {
             space: Space::try_from(bytes[28]).ok()?,
             has_nodes: bytes[29] != 0,
             record_len: u32_at(bytes, 4),
-            previous: u64_at(bytes, 8),
+            previous: Pointer(u64_at(bytes, 8)),
             key_len: u16::from_le_bytes([bytes[18], bytes[19]]),
             value_len: u32_at(bytes, 20),
-            value_crc: u32_at(bytes, 24),
+            value_checksum: u32_at(bytes, 24),
             revision: Revision::from_raw(u64_at(bytes, 32)),
             expires_at_ms: u64_at(bytes, 40),
         };
         let fits = usize::from(head.key_len) <= MAX_KEY_LEN
             && record_len(head.key_len.into(), head.value_len as usize) == u64::from(head.record_len)
-            && head.previous.is_multiple_of(RECORD_ALIGN)
+            && head.previous.offset().is_multiple_of(RECORD_ALIGN)
             && (kind == Kind::Put || head.value_len == 0);
         fits.then_some(head)
     }
 
-    /// Verifies and returns the head and the key at the start of `bytes`, which need not hold the value.
-    pub fn read(bytes: &[u8]) -> Option<(Head, Key<'_>)> {
+    /// Verifies and returns the head and the key at the start of `bytes`, which were read from `offset` of `file`. They
+    /// need not hold the value.
+    pub fn read(bytes: &[u8], file: FileId, offset: u64) -> Option<(Head, Key<'_>)> {
         let fixed = bytes.first_chunk()?;
         let head = Head::parse(fixed)?;
-        let key = bytes.get(RECORD_HEAD_LEN..head.value_offset())?;
-        (head_crc(&fixed[4..], key) == u32_at(fixed, 0)).then(|| (head, Key::new(head.space, key)))
+        let covered = bytes.get(..head.value_offset())?;
+        let key = Key::new(head.space, &covered[RECORD_HEAD_LEN..]);
+        (head_checksum(covered, file, offset) == u32_at(fixed, 0)).then_some((head, key))
     }
 
-    /// Serializes the record into `room`, which must be exactly `record_len` bytes long.
-    pub fn write(&self, key: &[u8], value: &[u8], room: &mut [u8]) {
+    /// Serializes the record into `room`, which must be the `record_len` bytes at `offset` of `file`.
+    pub fn write(&self, key: &[u8], value: &[u8], file: FileId, offset: u64, room: &mut [u8]) -> Pointer {
         let (head, rest) = room.split_at_mut(RECORD_HEAD_LEN);
         head[4..8].copy_from_slice(&self.record_len.to_le_bytes());
-        head[8..16].copy_from_slice(&self.previous.to_le_bytes());
+        head[8..16].copy_from_slice(&self.previous.0.to_le_bytes());
         head[16] = match self.kind {
             Kind::Put => 1,
             Kind::Tombstone => 2,
@@ -142,17 +189,18 @@ impl Head {
         head[17] = self.value_type as u8;
         head[18..20].copy_from_slice(&self.key_len.to_le_bytes());
         head[20..24].copy_from_slice(&self.value_len.to_le_bytes());
-        head[24..28].copy_from_slice(&self.value_crc.to_le_bytes());
+        head[24..28].copy_from_slice(&self.value_checksum.to_le_bytes());
         head[28..32].copy_from_slice(&[self.space.get(), self.has_nodes.into(), 0, 0]);
         head[32..40].copy_from_slice(&self.revision.get().to_le_bytes());
         head[40..48].copy_from_slice(&self.expires_at_ms.to_le_bytes());
-        let crc = head_crc(&head[4..], key);
-        head[..4].copy_from_slice(&crc.to_le_bytes());
         let (key_space, rest) = rest.split_at_mut(key.len());
         key_space.copy_from_slice(key);
         let (value_space, padding) = rest.split_at_mut(value.len());
         value_space.copy_from_slice(value);
         padding.fill(0);
+        let checksum = head_checksum(&room[..self.value_offset()], file, offset);
+        room[..4].copy_from_slice(&checksum.to_le_bytes());
+        Pointer::new(offset, checksum as u16)
     }
 
     /// Returns this version's contribution to the segment digest, an order-independent sum over live records (S3).
@@ -168,7 +216,7 @@ impl Head {
         content[..8].copy_from_slice(&(key_hash ^ self.value_type as u64).to_le_bytes());
         content[8..16].copy_from_slice(&self.revision.get().to_le_bytes());
         content[16..24].copy_from_slice(&self.expires_at_ms.to_le_bytes());
-        content[24..28].copy_from_slice(&self.value_crc.to_le_bytes());
+        content[24..28].copy_from_slice(&self.value_checksum.to_le_bytes());
         content[28..].copy_from_slice(&self.value_len.to_le_bytes());
         xxh3_64(&content)
     }
@@ -179,19 +227,16 @@ impl Head {
     }
 }
 
-fn head_crc(fields: &[u8], key: &[u8]) -> u32 {
-    // One pass over a short buffer costs a third of two calls of the hasher.
-    if key.len() <= 64 {
-        let mut joined = [0; RECORD_HEAD_LEN - 4 + 64];
-        let len = fields.len() + key.len();
-        joined[..fields.len()].copy_from_slice(fields);
-        joined[fields.len()..len].copy_from_slice(key);
-        return crc32fast::hash(&joined[..len]);
-    }
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(fields);
-    hasher.update(key);
-    hasher.finalize()
+/// Returns the checksum of a record's head and key. `bytes` start with the place of that checksum, which is skipped.
+#[inline]
+pub(crate) fn head_checksum(bytes: &[u8], file: FileId, offset: u64) -> u32 {
+    xxh3_64_with_seed(&bytes[4..], file.0 ^ offset) as u32
+}
+
+/// Returns the checksum of a value.
+#[inline]
+pub(crate) fn value_checksum(value: &[u8]) -> u32 {
+    if value.len() <= MAX_SHORT_VALUE_LEN { xxh3_64(value) as u32 } else { crc32fast::hash(value) }
 }
 
 /// The contents of a new version.
@@ -219,8 +264,8 @@ impl Content<'_> {
 pub struct Record<'a> {
     /// The fixed fields.
     pub head: Head,
-    /// Offset in the segment file.
-    pub offset: u64,
+    /// Its place in the segment file.
+    pub pointer: Pointer,
     /// The key.
     pub key: Key<'a>,
     /// The value and the padding.
@@ -228,20 +273,46 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Reads the record at `offset` through `get(offset, len)` and verifies its head and key.
+    /// Reads the record at `offset` of `file` through `get(offset, len)` and verifies its head and key.
     ///
     /// # Errors
     /// A description of the corruption.
     #[inline]
-    pub fn read(get: impl Fn(u64, usize) -> Option<&'a [u8]>, offset: u64) -> Result<Record<'a>, &'static str> {
+    pub fn read(
+        get: impl Fn(u64, usize) -> Option<&'a [u8]>,
+        file: FileId,
+        offset: u64,
+    ) -> Result<Record<'a>, &'static str> {
         let (fixed, head) = Record::head(&get, offset)?;
         let whole = get(offset, head.record_len as usize).ok_or("record extends past the end of the segment")?;
         let value_offset = head.value_offset();
         let key = &whole[RECORD_HEAD_LEN..value_offset];
-        if head_crc(&fixed[4..], key) != u32_at(fixed, 0) {
+        let checksum = u32_at(fixed, 0);
+        if head_checksum(&whole[..value_offset], file, offset) != checksum {
             return Err("checksum mismatch in record header or key");
         }
-        Ok(Record { head, offset, key: Key::new(head.space, key), unchecked: &whole[value_offset..] })
+        let pointer = Pointer::new(offset, checksum as u16);
+        Ok(Record { head, pointer, key: Key::new(head.space, key), unchecked: &whole[value_offset..] })
+    }
+
+    /// Like [`Record::read`], but also verifies that it is the record that `pointer` was made for.
+    ///
+    /// # Errors
+    /// A description of the corruption.
+    #[inline]
+    pub fn follow(
+        get: impl Fn(u64, usize) -> Option<&'a [u8]>,
+        file: FileId,
+        pointer: Pointer,
+    ) -> Result<Record<'a>, &'static str> {
+        let record = Record::read(get, file, pointer.offset())?;
+        if record.pointer == pointer { Ok(record) } else { Err("record is outdated: the disk has lost a write") }
+    }
+
+    /// Returns its offset in the segment file.
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        self.pointer.offset()
     }
 
     /// Returns the record length stored in the head at `offset`, for callers that must load the record before verifying
@@ -271,7 +342,11 @@ impl<'a> Record<'a> {
     #[inline]
     pub fn value(&self) -> Result<&'a [u8], &'static str> {
         let value = self.unchecked_value();
-        if crc32fast::hash(value) == self.head.value_crc { Ok(value) } else { Err("checksum mismatch in record value") }
+        if value_checksum(value) == self.head.value_checksum {
+            Ok(value)
+        } else {
+            Err("checksum mismatch in record value")
+        }
     }
 
     #[inline]
@@ -309,31 +384,33 @@ impl<'a> Record<'a> {
 
     /// Returns the offset of the next record.
     pub fn end(&self) -> u64 {
-        self.offset + u64::from(self.head.record_len)
+        self.offset() + u64::from(self.head.record_len)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Content, Head, Key, Kind, Record, Space, ValueType};
+    use super::{Content, FileId, Head, Key, Kind, Pointer, Record, Space, ValueType};
     use crate::position::Revision;
     use proptest::prelude::*;
+
+    const FILE: FileId = FileId(0x1122_3344_5566_7788);
 
     fn written(key: &[u8], value: Option<&[u8]>, previous: u64) -> Vec<u8> {
         let content =
             Content { value, value_type: ValueType::String, revision: Revision::from_raw(77), expires_at_ms: 5 };
-        let head = Head::new(key.into(), &content, previous);
+        let head = Head { previous: Pointer(previous), ..Head::new(key.into(), &content) };
         let mut room = vec![0xee; head.record_len as usize];
-        head.write(key, value.unwrap_or_default(), &mut room);
+        head.write(key, value.unwrap_or_default(), FILE, 0, &mut room);
         room
     }
 
     fn read(bytes: &[u8]) -> Result<Record<'_>, &'static str> {
-        Record::read(|offset, len| bytes.get(offset as usize..offset as usize + len), 0)
+        Record::read(|offset, len| bytes.get(offset as usize..offset as usize + len), FILE, 0)
     }
 
     #[test]
-    fn layout_matches_version_1() {
+    fn layout_is_as_documented() {
         let bytes = written(b"key", Some(b"value"), 8);
         let mut expected = vec![0; 56];
         expected[4] = 56;
@@ -341,15 +418,23 @@ mod tests {
         expected[16] = 1;
         expected[18] = 3;
         expected[20] = 5;
-        expected[24..28].copy_from_slice(&crc32fast::hash(b"value").to_le_bytes());
+        expected[24..28].copy_from_slice(&super::xxh3_64(b"value").to_le_bytes()[..4]);
         expected[32] = 77;
         expected[40] = 5;
         expected[48..].copy_from_slice(b"keyvalue");
         let mut covered = expected[4..48].to_vec();
         covered.extend_from_slice(b"key");
-        expected[..4].copy_from_slice(&crc32fast::hash(&covered).to_le_bytes());
+        expected[..4].copy_from_slice(&super::xxh3_64_with_seed(&covered, FILE.0).to_le_bytes()[..4]);
         assert_eq!(bytes, expected);
         assert_eq!(read(&written(b"k", None, 0)).unwrap().head.kind, Kind::Tombstone);
+    }
+
+    #[test]
+    fn record_is_valid_only_at_its_offset_of_its_file() {
+        let bytes = written(b"key", Some(b"value"), 0);
+        let is_valid = |file, offset| Record::read(|_, len| bytes.get(..len), file, offset).is_ok();
+        assert!(is_valid(FILE, 0));
+        assert!(!is_valid(FILE, 4096) && !is_valid(FileId(FILE.0 + 1), 0));
     }
 
     #[test]
@@ -357,8 +442,8 @@ mod tests {
         let key = Key::new(Space::database(15).unwrap(), b"key");
         let content =
             Content { value: Some(b""), value_type: ValueType::Stream, revision: Revision::ZERO, expires_at_ms: 0 };
-        let (head, mut bytes) = (Head::new(key, &content, 0), [0; 56]);
-        head.write(key.name, b"", &mut bytes);
+        let (head, mut bytes) = (Head::new(key, &content), [0; 56]);
+        head.write(key.name, b"", FILE, 0, &mut bytes);
         assert_eq!((bytes[17], bytes[28]), (5, 15));
         assert_eq!(read(&bytes).map(|record| (record.key, record.head)), Ok((key, head)));
         assert_ne!(head.content_digest(1), Head { value_type: ValueType::String, ..head }.content_digest(1));

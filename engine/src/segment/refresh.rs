@@ -10,8 +10,9 @@ use super::backup_backed::recreate;
 use super::check::check_and_index;
 use super::delta::partition;
 use super::file::{RecordFile, SegmentFile};
-use super::image::{Image, ImageBuilder};
+use super::image::ImageBuilder;
 use super::installed::{ImageAt, Installed};
+use super::record::Pointer;
 use super::{Place, Segment, SegmentCut, install};
 use crate::env::{Disk, DiskFile};
 use crate::error::Fault;
@@ -19,13 +20,14 @@ use crate::files;
 use crate::key::{KeyHash, SegmentId};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Minimum number of delta keys for the delta's size to trigger a refresh.
 const MIN_DELTA: usize = 1024;
 /// Minimum number of bytes not covered by the image for the file's growth to trigger a refresh.
 const MIN_TAIL: u64 = 8 << 20;
-/// The corresponding minimum for a checkpoint, whose image is used at startup. The per-key threshold below is four
-/// times a key's size in an image, so images make up at most a fifth of all bytes written.
+/// The corresponding minimum for a checkpoint, whose image is used at startup. The per-key threshold below is three
+/// times a key's size in an image, so images make up at most a quarter of all bytes written.
 const MIN_CUT_TAIL: u64 = 256 << 10;
 const CUT_TAIL_OF_A_KEY: u64 = 48;
 /// Delta size, in keys, above which a refresh may no longer wait for a checkpoint: the delta is sorted under the lock.
@@ -59,7 +61,7 @@ impl Installed {
 
     /// Returns whether an image should be built as of `cut`.
     pub fn wants_image_for(&self, cut: &SegmentCut) -> bool {
-        let (tail, keys) = (cut.length.saturating_sub(self.imaged), self.image.borrow().len() + self.delta.len());
+        let (tail, keys) = (cut.length.saturating_sub(self.covered), self.image.borrow().len() + self.delta.len());
         self.generation == cut.generation && is_image_due(tail, keys as u64)
     }
 
@@ -112,7 +114,7 @@ impl NextImage {
         let Some(file) = installed.share() else { return Ok(None) };
         let (place, is_past) = (installed.place.clone(), cut.length < installed.length());
         let mut image = installed.read_image(|image| Ok(image.snapshot()?))?;
-        let mut added: Vec<(u32, u64)> =
+        let mut added: Vec<(u32, Pointer)> =
             (0..installed.delta.len()).map(|number| installed.delta.sorted(number)).collect();
         drop(guard);
 
@@ -121,19 +123,20 @@ impl NextImage {
             go_back(&file, cut.length, &mut image, &mut added)?;
         }
         let positions = positions_in(&image, &added, &file)?;
-        let image = image.extend(&added, &positions, |offset| {
-            Ok::<_, Fault>(KeyHash::of(file.record(offset)?.key, place.seed).digest())
+        let image = image.extend(&added, &positions, |pointer| {
+            Ok::<_, Fault>(KeyHash::of(file.follow(pointer)?.key, place.seed).digest())
         })?;
         Ok(Some(NextImage { place, file, cut, image }))
     }
 
     /// Writes the image and swaps it in: the second half of [`refresh_at`].
     pub(crate) fn put_in_place(self, segment: &Segment) -> Result<bool, Fault> {
-        let NextImage { place, file, cut: SegmentCut { generation, length: covered, totals }, image } = self;
+        let NextImage { place, file, cut: SegmentCut { generation, length: covered, pointer_sum, totals, .. }, image } =
+            self;
         let mut new = Installed::empty(&place, segment.id(), generation);
         new.file = RecordFile::Followed(file);
-        new.totals = totals;
-        new.use_image(image, covered)?;
+        (new.totals, new.pointer_sum) = (totals, pointer_sum);
+        new.use_image(image, covered, 0)?;
         let (mut indexed, mut rounds) = (covered, 0);
         loop {
             let Some(mut guard) = segment.lock_installed() else { return Ok(false) };
@@ -149,6 +152,9 @@ impl NextImage {
                 if new.totals != old.totals {
                     let what = format!("S3: records add up to {}, but the totals are {}", new.totals, old.totals);
                     return Err(old.damaged(tail, &what));
+                }
+                if new.pointer_sum != old.pointer_sum {
+                    return Err(old.damaged(tail, super::rebuild::OUTDATED));
                 }
                 new.file = std::mem::take(&mut old.file);
                 (new.tombstone_horizon, new.zone_map) = (old.tombstone_horizon, std::mem::take(&mut old.zone_map));
@@ -170,17 +176,17 @@ impl NextImage {
 fn read_new_keys(segment: &Segment) -> Result<(), Fault> {
     let Some(guard) = segment.lock_installed() else { return Ok(()) };
     let Some(file) = guard.installed().share() else { return Ok(()) };
-    let offsets: Vec<u64> = guard.installed().delta.offsets().map(|(_, offset)| offset).collect();
+    let pointers: Vec<Pointer> = guard.installed().delta.pointers().map(|(_, pointer)| pointer).collect();
     drop(guard);
     let _read_around = file.read_around();
-    file.keys(offsets.iter().copied()).try_for_each(|key| key.map(drop))
+    file.keys(pointers.iter().copied()).try_for_each(|key| key.map(drop))
 }
 
 /// Returns, for each of the sorted `added` keys, the number of image keys that precede it.
-fn positions_in(image: &ImageBuilder, added: &[(u32, u64)], file: &SegmentFile) -> Result<Vec<usize>, Fault> {
-    let new = file.keys(added.iter().map(|(_, offset)| *offset));
+fn positions_in(image: &ImageBuilder, added: &[(u32, Pointer)], file: &SegmentFile) -> Result<Vec<usize>, Fault> {
+    let new = file.keys(added.iter().map(|(_, pointer)| *pointer));
     if added.len() * SEARCH_COST < image.len() {
-        let position = |key| partition(0..image.len(), |at| Ok(file.record(image.sorted(at))?.key < key));
+        let position = |key| partition(0..image.len(), |at| Ok(file.follow(image.sorted(at))?.key < key));
         return new.map(|key| key.and_then(position)).collect();
     }
     let mut old = file.keys((0..image.len()).map(|number| image.sorted(number)));
@@ -201,18 +207,19 @@ fn go_back(
     file: &SegmentFile,
     length: u64,
     image: &mut ImageBuilder,
-    added: &mut Vec<(u32, u64)>,
+    added: &mut Vec<(u32, Pointer)>,
 ) -> Result<(), Fault> {
-    let then = |offset: u64| -> Result<Option<u64>, Fault> {
-        if offset < length {
-            return Ok(Some(offset));
+    let then = |pointer: Pointer| -> Result<Option<Pointer>, Fault> {
+        if pointer.offset() < length {
+            return Ok(Some(pointer));
         }
-        Ok(file.version_at(file.record(offset)?, length)?.map(|record| record.offset))
+        Ok(file.version_at(file.follow(pointer)?, length)?.map(|record| record.pointer))
     };
-    image.move_offsets(|offset| {
-        then(offset)?.ok_or_else(|| file.damaged(offset, "version chain does not reach the record in the index image"))
+    image.move_pointers(|pointer| {
+        then(pointer)?
+            .ok_or_else(|| file.damaged(pointer.offset(), "version chain does not reach the record in the index image"))
     })?;
-    let older = added.iter().map(|(digest, offset)| Ok(then(*offset)?.map(|offset| (*digest, offset))));
+    let older = added.iter().map(|(digest, pointer)| Ok(then(*pointer)?.map(|pointer| (*digest, pointer))));
     *added = older.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;
     Ok(())
 }
@@ -228,15 +235,15 @@ impl Installed {
     }
 
     /// Adopts an image that covers the file up to `covered`. The image is written to a file and mapped so that it uses
-    /// no heap memory; it stays in memory if the disk is full or mapping fails.
-    pub(super) fn use_image(&mut self, image: ImageBuilder, covered: u64) -> Result<(), Fault> {
+    /// no heap memory. It stays in memory if mapping fails, or if it would take reserved space (S6) beyond the
+    /// `freed_len` bytes that the caller is about to free.
+    pub(super) fn use_image(&mut self, image: ImageBuilder, covered: u64, freed_len: u64) -> Result<(), Fault> {
         let (place, id, generation) = (&self.place, self.id, self.generation);
-        let path = place.image_path(id, generation);
-        if !write_image(
-            place.environment.disk.as_ref(),
-            &path,
-            &image.encode(id, generation, place.seed, covered, self.totals),
-        )? {
+        let (disk, path) = (place.environment.disk.as_ref(), place.image_path(id, generation));
+        let bytes = image.encode(id, generation, place.seed, covered, self.totals);
+        let reserved = place.reserved_bytes.load(Ordering::Relaxed);
+        let space = disk.free_bytes(&place.images).map_or(u64::MAX, |free| free.saturating_sub(reserved));
+        if bytes.len() as u64 > space.max(freed_len) || !write_image(disk, &path, &bytes)? {
             (self.image, self.imaged) = (image.finish().into(), covered);
             return Ok(());
         }
@@ -247,16 +254,16 @@ impl Installed {
         match opened {
             Some((_, _, image)) => {
                 (self.image, self.covered, self.image_at) = (image.into(), covered, ImageAt::Images);
-                (self.imaged, self.covered_totals, self.is_image_stale) = (covered, self.totals, false);
+                self.imaged = covered;
             }
             None => (self.image, self.imaged) = (image.finish().into(), covered),
         }
         Ok(())
     }
 
-    /// Returns the file length covered by the image in the images directory, if there is one and it is not stale.
+    /// Returns the file length covered by the image in the images directory, if there is one.
     pub(super) fn covered_in_images(&self) -> Option<u64> {
-        (self.image_at == ImageAt::Images && !self.is_image_stale).then_some(self.covered)
+        (self.image_at == ImageAt::Images).then_some(self.covered)
     }
 
     /// Records that the newest checkpoint, taken at `cut`, now holds this segment's image.
@@ -316,40 +323,10 @@ pub(crate) fn replace_image(place: &Place, id: SegmentId, cut: &SegmentCut, fold
 impl Segment {
     /// Returns whether the images directory has an image that a checkpoint at `cut` can use: one of the same generation
     /// that covers no more than the cut. The caller must prevent concurrent refreshes of this segment.
-    ///
-    /// In-place updates leave the image's offsets valid but its totals stale. This function rewrites the totals without
-    /// holding the lock; they stay correct because data below the cut no longer changes.
-    ///
-    /// # Errors
-    /// Disk errors.
-    pub(crate) fn has_image_for(&self, cut: &SegmentCut) -> Result<bool, Fault> {
-        let Some(guard) = self.lock_installed() else { return Ok(false) };
-        let it = guard.installed();
-        if it.generation != cut.generation || it.image_at != ImageAt::Images || it.covered > cut.length {
-            return Ok(false);
-        }
-        if !it.is_image_stale {
-            return Ok(true);
-        }
-        let (path, totals) = (it.place.image_path(it.id, it.generation), it.covered_totals);
-        let (disk, repairs) = (Arc::clone(&it.place.environment.disk), Arc::clone(&it.place.image_repairs));
-        drop(guard);
-        let bytes = match disk.read(&path, u64::MAX) {
-            // The state was replaced in the meantime.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-            result => result.map_err(Fault::io("reading", &path))?,
-        };
-        let bytes = match Image::with_totals(bytes, totals) {
-            Ok(bytes) => bytes,
-            Err(what) => {
-                repairs.request(self.id, Fault::corrupt(&path, 0, what));
-                return Ok(false);
-            }
-        };
-        let is_written = write_image(disk.as_ref(), &path, &bytes)?;
-        if let Some(mut guard) = self.lock_installed().filter(|guard| guard.installed().generation == cut.generation) {
-            guard.installed_mut().is_image_stale = !is_written;
-        }
-        Ok(is_written)
+    pub(crate) fn has_image_for(&self, cut: &SegmentCut) -> bool {
+        self.lock_installed().is_some_and(|guard| {
+            let it = guard.installed();
+            it.generation == cut.generation && it.covered_in_images().is_some_and(|covered| covered <= cut.length)
+        })
     }
 }

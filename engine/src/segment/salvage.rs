@@ -9,7 +9,6 @@
 //!
 //! - The index image names each key's newest record in the part of the file that it covers.
 //! - The cut's live bytes limit how long an outdated record can be.
-//! - The cut's number of records limits how many of the unproven ones can be part of a value.
 //! - If the versions add up to the cut's totals (S3), they are the right ones.
 
 mod scan;
@@ -17,7 +16,7 @@ mod scan;
 pub(crate) use scan::Subject;
 
 use super::install::open_image;
-use super::record::{Content, Head, Kind};
+use super::record::{Content, Head, Kind, Pointer};
 use super::totals::Contribution;
 use super::{SegmentCut, Totals};
 use crate::env::Open;
@@ -25,7 +24,6 @@ use crate::error::Fault;
 use crate::key::{Generation, Key, KeyBuf, KeyHash, RECORD_HEAD_LEN, Space};
 use scan::{Indexed, LossyFile, Readable, Scan};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// Bytes that are written at a time.
@@ -42,8 +40,6 @@ pub enum Verdict {
 
 const BROKEN: &Verdict = &Verdict::Lost("its value is corrupt");
 const REPLACED: &Verdict = &Verdict::Lost("its newest record is unreadable");
-const UNPROVEN_SCRIPT: &Verdict = &Verdict::Lost("its record follows unreadable bytes, and may be part of a value");
-const UNPROVEN: &Verdict = &Verdict::Doubtful("its record follows unreadable bytes, and may be part of a value");
 const MAYBE_REPLACED: &Verdict = &Verdict::Doubtful("an unreadable record may have replaced or deleted it");
 const FROM_OTHER_FILE: &Verdict = &Verdict::Doubtful("it is from another copy of its segment, and may be outdated");
 const WRONG_TOTALS: &Verdict = &Verdict::Doubtful("the records of its segment do not match the checkpoint's totals");
@@ -119,14 +115,15 @@ impl<'p> SegmentSalvage<'p> {
         let Some((covered, _, image)) = image.filter(|(covered, ..)| *covered <= self.cut.length) else {
             return Ok(Indexed::default());
         };
-        let Ok((mut offsets, _)) = image.offsets_between(0, 1 << 32, usize::MAX) else { return Ok(Indexed::default()) };
+        let Ok((pointers, _)) = image.pointers_between(0, 1 << 32, usize::MAX) else { return Ok(Indexed::default()) };
+        let mut offsets: Vec<u64> = pointers.into_iter().map(Pointer::offset).collect();
         offsets.sort_unstable();
         Ok(Indexed { covered, offsets })
     }
 
     fn read_own_file(&mut self, path: &Path, indexed: &Indexed) -> Result<(), Fault> {
-        let mut file = LossyFile::open(self.subject, self.cut.generation, path)?;
-        let Scan { newest, gaps, unproven_len, .. } = Scan::run(self.subject, &mut file, self.cut.length, indexed)?;
+        let mut file = LossyFile::open(self.subject, self.cut.generation, self.cut.file, path)?;
+        let Scan { newest, gaps, .. } = Scan::run(self.subject, &mut file, self.cut.length, indexed)?;
         self.files.push(file);
         for (key, record) in newest {
             let is_replaced = record.offset < indexed.covered
@@ -134,22 +131,20 @@ impl<'p> SegmentSalvage<'p> {
                 && indexed.offsets.binary_search(&record.offset).is_err();
             self.versions.insert(key, Version { record, file: 0, is_replaced, doubt: None });
         }
-        // The cut's live bytes are those of the proven live versions, less the outdated ones, plus at most all bytes
-        // that are unreadable or unproven. This bounds the bytes of outdated versions.
+        // The cut's live bytes are those of the live versions, less the outdated ones, plus at most all unreadable
+        // bytes. This bounds the bytes of outdated versions.
         let gap_len: u64 = gaps.iter().map(|gap| gap.end - gap.start).sum();
-        let proven = self.versions.values().filter(|version| version.is_live() && version.record.is_proven);
-        let proven_len: u64 = proven.map(|version| u64::from(version.record.head.record_len)).sum();
-        let outdated_len = (proven_len + gap_len + unproven_len).checked_sub(self.cut.totals.live_bytes);
+        let live = self.versions.values().filter(|version| version.is_live());
+        let live_len: u64 = live.map(|version| u64::from(version.record.head.record_len)).sum();
+        let outdated_len = (live_len + gap_len).checked_sub(self.cut.totals.live_bytes);
         let outdated_len = outdated_len.filter(|_| !gaps.is_empty());
         if outdated_len.is_some() {
             self.max_missing = gap_len / RECORD_HEAD_LEN as u64;
-            self.prove_by_count(&gaps);
         }
         let last_gap_end = gaps.last().map(|gap| gap.end).filter(|end| *end > indexed.covered).unwrap_or(0);
         for Version { record, doubt, .. } in self.versions.values_mut() {
             let len = if record.head.kind == Kind::Put { record.head.record_len.into() } else { 0 };
             *doubt = match outdated_len {
-                _ if !record.is_proven => Some(UNPROVEN),
                 None => Some(WRONG_TOTALS),
                 Some(most) => (record.offset < last_gap_end && len <= most).then_some(MAYBE_REPLACED),
             };
@@ -157,41 +152,22 @@ impl<'p> SegmentSalvage<'p> {
         Ok(())
     }
 
-    /// Proves the records that lie too far behind a gap to be forged. Forged records come first after their gap, and
-    /// each new key among them is a surplus over the cut's count, which only missing records can hide.
-    fn prove_by_count(&mut self, gaps: &[Range<u64>]) {
-        let found = self.totals().live_records;
-        let unproven = self.versions.values_mut().map(|version| &mut version.record).filter(|it| !it.is_proven);
-        let mut unproven: Vec<&mut Readable> = unproven.collect();
-        unproven.sort_unstable_by_key(|record| record.offset);
-        let tombstones = unproven.iter().filter(|record| record.head.kind == Kind::Tombstone).count() as u64;
-        let Some(most) = (found + tombstones + self.max_missing).checked_sub(self.cut.totals.live_records) else {
-            return;
-        };
-        let gaps_before = |record: &Readable| gaps.partition_point(|gap| gap.start <= record.offset);
-        for run in unproven.chunk_by_mut(|one, next| gaps_before(one) == gaps_before(next)) {
-            let mut new_keys = 0;
-            for record in run {
-                new_keys += u64::from(record.is_first && record.head.kind == Kind::Put);
-                record.is_proven = new_keys > most;
-            }
-        }
-    }
-
     /// Takes the intact copies of broken values from another file, and the versions that a gap may hide.
     fn read_other_file(&mut self, generation: Generation, path: &Path) -> Result<(), Fault> {
-        let mut file = LossyFile::open(self.subject, generation, path)?;
+        let mut file = LossyFile::open(self.subject, generation, self.cut.file, path)?;
         let (number, len) = (self.files.len(), file.len);
         let found = Scan::run(self.subject, &mut file, len, &Indexed::default())?.newest;
         self.files.push(file);
         let mut absent = Vec::new();
-        for (key, record) in found.into_iter().filter(|(_, record)| record.is_proven && record.has_value) {
+        for (key, record) in found.into_iter().filter(|(_, record)| record.has_value) {
             let other = Version { record, file: number, is_replaced: false, doubt: Some(FROM_OTHER_FILE) };
             let Some(own) = self.versions.get_mut(&key) else {
                 absent.extend(other.is_live().then_some((key, other)));
                 continue;
             };
-            if (Head { previous: 0, ..record.head }) == (Head { previous: 0, ..own.record.head }) {
+            if (Head { previous: Pointer::NONE, ..record.head })
+                == (Head { previous: Pointer::NONE, ..own.record.head })
+            {
                 if !own.record.has_value {
                     (own.record, own.file) = (record, number);
                 }
@@ -247,11 +223,9 @@ impl<'p> SegmentSalvage<'p> {
             let (is_live, doubt) = (version.is_live(), version.doubt.filter(|_| !is_exact));
             let verdict = match doubt {
                 _ if version.is_replaced => (!is_exact).then_some(REPLACED),
-                // A forged tombstone deletes a key, but the loss of a real one's successor is an unnamed loss.
-                _ if !is_live => doubt.filter(|doubt| *doubt == UNPROVEN),
+                // The loss of a tombstone's successor is an unnamed loss.
+                _ if !is_live => None,
                 _ if !version.record.has_value => Some(BROKEN),
-                // It would run under the digest of another script, and clients can load it again.
-                Some(doubt) if doubt == UNPROVEN && key.space == Space::SCRIPTS => Some(UNPROVEN_SCRIPT),
                 doubt => doubt,
             };
             let Unnamed { at_least, at_most } = &mut unnamed[key.space.index()];
@@ -278,7 +252,8 @@ impl<'p> SegmentSalvage<'p> {
             return Ok(cut);
         }
         let target = place.environment.disk.open(path, Open::CreateNew).map_err(Fault::io("creating", path))?;
-        let mut buffer = place.header_page(id, cut.generation);
+        cut.file = place.new_file_id();
+        let mut buffer = place.header_page(id, cut.generation, cut.file);
         for (index, (key, Version { record, file, .. })) in kept.iter().enumerate() {
             let (hash, file) = (self.hash(key), &mut self.files[*file]);
             let Some(value) = file.value(record.offset, &record.head)? else {
@@ -286,10 +261,11 @@ impl<'p> SegmentSalvage<'p> {
                 return Err(Fault::corrupt(&file.path, record.offset, what));
             };
             let Head { value_type, revision, expires_at_ms, .. } = record.head;
-            let head = Head::new(key.as_key(), &Content { value: Some(value), value_type, revision, expires_at_ms }, 0);
+            let head = Head::new(key.as_key(), &Content { value: Some(value), value_type, revision, expires_at_ms });
             let start = buffer.len();
             buffer.resize(start + head.record_len as usize, 0);
-            head.write(&key.name, value, &mut buffer[start..]);
+            let pointer = head.write(&key.name, value, cut.file, cut.length + start as u64, &mut buffer[start..]);
+            cut.pointer_sum = cut.pointer_sum.wrapping_add(pointer.to_bits());
             cut.totals.replace(key.space, Contribution::default(), Contribution::of(&head, hash));
             if buffer.len() >= WRITE_STEP || index + 1 == kept.len() {
                 target.write_all_at(&buffer, cut.length).map_err(Fault::io("writing", path))?;

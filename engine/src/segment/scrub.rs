@@ -7,6 +7,7 @@ use super::check::{check_header_page, too_short};
 use super::file::SegmentFile;
 use super::image::Image;
 use super::rebuild::DISAGREES;
+use super::record::Pointer;
 use super::totals::Contribution;
 use super::{Place, Segment, SegmentCut, Totals};
 use crate::error::Fault;
@@ -15,21 +16,21 @@ use crate::key::{KeyHash, SegmentId};
 use std::io;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// An order-independent sum over the digest and the newest offset of each key.
+/// An order-independent sum over the digest and the newest record of each key.
 #[derive(Default, PartialEq, Eq)]
 struct Fingerprint(u64);
 
 impl Fingerprint {
-    fn term(digest: u32, offset: u64) -> u64 {
-        xxh3_64_with_seed(&offset.to_le_bytes(), digest.into())
+    fn term(digest: u32, pointer: Pointer) -> u64 {
+        xxh3_64_with_seed(&pointer.to_bits().to_le_bytes(), digest.into())
     }
 
-    fn add(&mut self, digest: u32, offset: u64) {
-        self.0 = self.0.wrapping_add(Fingerprint::term(digest, offset));
+    fn add(&mut self, digest: u32, pointer: Pointer) {
+        self.0 = self.0.wrapping_add(Fingerprint::term(digest, pointer));
     }
 
-    fn remove(&mut self, digest: u32, offset: u64) {
-        self.0 = self.0.wrapping_sub(Fingerprint::term(digest, offset));
+    fn remove(&mut self, digest: u32, pointer: Pointer) {
+        self.0 = self.0.wrapping_sub(Fingerprint::term(digest, pointer));
     }
 }
 
@@ -44,7 +45,7 @@ impl Segment {
         let (installed, mut indexed) = (guard.installed(), Fingerprint::default());
         let (Some(file), cut) = (installed.share(), installed.cut()) else { return Ok(()) };
         let image = installed.read_image(|image| Ok(image.snapshot()?))?;
-        installed.delta.offsets().for_each(|(digest, offset)| indexed.add(digest, offset));
+        installed.delta.pointers().for_each(|(digest, pointer)| indexed.add(digest, pointer));
         drop(guard);
 
         let _read_around = file.read_around();
@@ -77,7 +78,7 @@ impl Segment {
 /// Verifies every byte of a cut, and that its records add up to its totals (S3). Checksums alone cannot detect a stale
 /// record left by a lost write.
 fn check_records(place: &Place, id: SegmentId, cut: &SegmentCut, file: &SegmentFile) -> Result<Fingerprint, Fault> {
-    check_header_page(place, id, cut.generation, file.path(), file.header_page())?;
+    check_header_page(place, id, cut, file.path(), file.header_page())?;
     let (mut offset, mut totals, mut newest) = (PAGE_LEN as u64, Totals::default(), Fingerprint::default());
     while offset < cut.length {
         let record = file.record(offset)?;
@@ -87,10 +88,10 @@ fn check_records(place: &Place, id: SegmentId, cut: &SegmentCut, file: &SegmentF
         let mut old = Contribution::default();
         if let Some(previous) = file.version_at(record, offset)? {
             old = Contribution::of(&previous.head, hash);
-            newest.remove(hash.digest(), previous.offset);
+            newest.remove(hash.digest(), previous.pointer);
         }
         totals.replace(record.key.space, old, Contribution::of(&record.head, hash));
-        newest.add(hash.digest(), offset);
+        newest.add(hash.digest(), record.pointer);
         offset = record.end();
     }
     if totals != cut.totals {
@@ -102,10 +103,10 @@ fn check_records(place: &Place, id: SegmentId, cut: &SegmentCut, file: &SegmentF
 /// Returns whether an image is consistent and leads to records in key order, which it adds to `indexed`.
 fn is_in_order(image: &Image, file: &SegmentFile, seed: u64, indexed: &mut Fingerprint) -> bool {
     let mut last = None;
-    let digest_of = |offset| {
-        let key = file.record(offset).ok()?.key;
+    let digest_of = |pointer| {
+        let key = file.follow(pointer).ok()?.key;
         let digest = KeyHash::of(key, seed).digest();
-        indexed.add(digest, offset);
+        indexed.add(digest, pointer);
         (last.replace(key) < Some(key)).then_some(digest)
     };
     image.is_consistent(digest_of) == Ok(true)

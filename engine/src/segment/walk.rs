@@ -5,7 +5,7 @@ use super::file::SegmentFile;
 use super::image::Image;
 use super::installed::Installed;
 use super::rebuild::ReadError;
-use super::record::Record;
+use super::record::{Pointer, Record};
 use crate::command::{Order, Range};
 use crate::error::Fault;
 use crate::key::{KeyHash, RECORD_HEAD_LEN, Space};
@@ -31,7 +31,7 @@ pub(crate) enum Reading {
 }
 
 impl Installed {
-    /// Sorts the delta by key, as [`Installed::range_offsets`] requires.
+    /// Sorts the delta by key, as [`Installed::range_pointers`] requires.
     pub(crate) fn sort(&mut self) -> Result<(), Fault> {
         self.sort_some(usize::MAX).map(drop)
     }
@@ -40,37 +40,37 @@ impl Installed {
     pub(crate) fn sort_some(&mut self, limit: usize) -> Result<bool, Fault> {
         let file = &self.file;
         let _read_around = (self.delta.unsorted() > FEW_READS).then(|| file.read_around());
-        self.delta.sort(limit, |offset| Ok(file.record(offset)?.key))?;
+        self.delta.sort(limit, |pointer| Ok(file.follow(pointer)?.key))?;
         Ok(self.delta.unsorted() == 0)
     }
 
-    /// Returns, in `order`, up to `limit` offsets of the newest records in a range of one space, including tombstones.
+    /// Returns, in `order`, up to `limit` pointers to the newest records in a range of one space, including tombstones.
     /// Call [`Installed::sort`] first.
-    pub(crate) fn range_offsets(
+    pub(crate) fn range_pointers(
         &self,
         space: Space,
         range: &Range,
         order: Order,
         limit: usize,
-    ) -> Result<Vec<u64>, Fault> {
-        self.read_image(|image| self.merge_offsets(image, space, range, order, limit))
+    ) -> Result<Vec<Pointer>, Fault> {
+        self.read_image(|image| self.merge_pointers(image, space, range, order, limit))
     }
 
-    fn merge_offsets(
+    fn merge_pointers(
         &self,
         image: &Image,
         space: Space,
         range: &Range,
         order: Order,
         limit: usize,
-    ) -> Result<Vec<u64>, ReadError> {
-        let keyed = |offset: u64| Ok::<_, ReadError>((offset, self.record(offset)?.key));
+    ) -> Result<Vec<Pointer>, ReadError> {
+        let keyed = |pointer: Pointer| Ok::<_, ReadError>((pointer, self.follow(pointer)?.key));
         // Finds the end of the range at which the walk begins.
-        let is_below = |offset: u64| -> Result<bool, ReadError> {
+        let is_below = |pointer: Pointer| -> Result<bool, ReadError> {
             if order == Order::Ascending && space == Space::DEFAULT && range.start == Bound::Unbounded {
                 return Ok(false);
             }
-            let key = self.record(offset)?.key;
+            let key = self.follow(pointer)?.key;
             Ok(match order {
                 _ if key.space != space => key.space < space,
                 Order::Ascending => !range.starts_at_or_before(key.name),
@@ -84,24 +84,24 @@ impl Installed {
         let mut image = positions(image_begin, image.len()).map(|at| keyed(image.sorted(at)?));
         let mut delta = positions(delta_begin, self.delta.len()).map(|at| keyed(self.delta.sorted(at).1));
         let (mut from_image, mut from_delta) = (image.next().transpose()?, delta.next().transpose()?);
-        let mut offsets = Vec::new();
-        while offsets.len() < limit {
+        let mut pointers = Vec::new();
+        while pointers.len() < limit {
             let is_image_next = match (from_image, from_delta) {
                 (Some((_, image)), Some((_, delta))) => (image < delta) == (order == Order::Ascending),
                 (image, _) => image.is_some(),
             };
             let next = if is_image_next { from_image } else { from_delta };
-            let Some((offset, _)) = next.filter(|(_, key)| key.space == space && range.contains(key.name)) else {
+            let Some((pointer, _)) = next.filter(|(_, key)| key.space == space && range.contains(key.name)) else {
                 break;
             };
-            offsets.push(offset);
+            pointers.push(pointer);
             if is_image_next {
                 from_image = image.next().transpose()?;
             } else {
                 from_delta = delta.next().transpose()?;
             }
         }
-        Ok(offsets)
+        Ok(pointers)
     }
 
     /// Visits the newest records of about `limit` keys, starting at digest `from`. Returns the digest (at most 2^32)
@@ -125,52 +125,53 @@ impl Installed {
     ) -> Result<u64, Fault> {
         let _read_around = self.file.read_around();
         let ask = |offset, len| self.file.ask(offset, len);
-        self.scan_step(digests, limit)?.visit(reading, ask, |offset| self.record(offset), visit)
+        self.scan_step(digests, limit)?.visit(reading, ask, |pointer| self.follow(pointer), visit)
     }
 
-    /// Collects the offsets that [`Installed::scan_between`] would visit, without reading any record.
+    /// Collects the pointers that [`Installed::scan_between`] would visit, without reading any record.
     pub(crate) fn scan_step(&self, digests: ops::Range<u64>, limit: usize) -> Result<ScanStep, Fault> {
-        let (mut offsets, wanted) = match u32::try_from(digests.start) {
+        let (mut pointers, wanted) = match u32::try_from(digests.start) {
             Ok(from) => {
-                let (offsets, covered) =
-                    self.read_image(|image| Ok(image.offsets_between(from, digests.end, limit)?))?;
-                (offsets, digests.start..covered.min(digests.end))
+                let (pointers, covered) =
+                    self.read_image(|image| Ok(image.pointers_between(from, digests.end, limit)?))?;
+                (pointers, digests.start..covered.min(digests.end))
             }
             Err(_) => (Vec::new(), digests.start..digests.start),
         };
-        offsets.extend(
-            self.delta.offsets().filter_map(|(digest, offset)| wanted.contains(&digest.into()).then_some(offset)),
+        pointers.extend(
+            self.delta.pointers().filter_map(|(digest, pointer)| wanted.contains(&digest.into()).then_some(pointer)),
         );
-        Ok(ScanStep { offsets, wanted, seed: self.place.seed, usual_len: self.usual_len() })
+        Ok(ScanStep { pointers, wanted, seed: self.place.seed, usual_len: self.usual_len() })
     }
 
     /// Like [`Installed::scan_step`], but collects about `limit` keys that may have been written or deleted after
     /// `since`. `since` must not precede the instance at which the segment was installed.
     pub(crate) fn changes_step(&self, from: u32, since: Instance, limit: usize) -> Result<ScanStep, Fault> {
-        let (mut offsets, mut sifted) = (Vec::new(), 0);
-        let is_changed = |offset: &u64| self.zone_map.may_be_after(*offset, since);
+        let (mut pointers, mut sifted) = (Vec::new(), 0);
+        let is_changed = |pointer: &Pointer| self.zone_map.may_be_after(pointer.offset(), since);
         let mut end = u64::from(from);
         if !self.zone_map.has_any_after(since) {
-            return Ok(ScanStep { offsets, wanted: end..1 << 32, seed: self.place.seed, usual_len: 0 });
+            return Ok(ScanStep { pointers, wanted: end..1 << 32, seed: self.place.seed, usual_len: 0 });
         }
         let limit = limit.max(1);
-        while let Some(start) = u32::try_from(end).ok().filter(|_| offsets.len() < limit && sifted < SIFTED_PER_LOCK) {
-            let wanted = limit - offsets.len();
-            let (some, covered) = self.read_image(|image| Ok(image.offsets_between(start, 1 << 32, wanted)?))?;
+        while let Some(start) = u32::try_from(end).ok().filter(|_| pointers.len() < limit && sifted < SIFTED_PER_LOCK) {
+            let wanted = limit - pointers.len();
+            let (some, covered) = self.read_image(|image| Ok(image.pointers_between(start, 1 << 32, wanted)?))?;
             (sifted, end) = (sifted + some.len(), covered);
-            offsets.extend(some.into_iter().filter(is_changed));
+            pointers.extend(some.into_iter().filter(is_changed));
         }
-        let is_wanted =
-            |(digest, offset): &(u32, u64)| (from.into()..end).contains(&u64::from(*digest)) && is_changed(offset);
-        let mut added: Vec<(u32, u64)> = self.delta.offsets().filter(is_wanted).collect();
+        let is_wanted = |(digest, pointer): &(u32, Pointer)| {
+            (from.into()..end).contains(&u64::from(*digest)) && is_changed(pointer)
+        };
+        let mut added: Vec<(u32, Pointer)> = self.delta.pointers().filter(is_wanted).collect();
         if added.len() > limit {
             end = u64::from(added.select_nth_unstable(limit - 1).1.0) + 1;
         }
-        offsets.extend(added.into_iter().filter_map(|(digest, offset)| (u64::from(digest) < end).then_some(offset)));
+        pointers.extend(added.into_iter().filter_map(|(digest, pointer)| (u64::from(digest) < end).then_some(pointer)));
         // A key that overflowed its bucket is found again with the following buckets.
-        offsets.sort_unstable();
-        offsets.dedup();
-        Ok(ScanStep { offsets, wanted: from.into()..end, seed: self.place.seed, usual_len: self.usual_len() })
+        pointers.sort_unstable();
+        pointers.dedup();
+        Ok(ScanStep { pointers, wanted: from.into()..end, seed: self.place.seed, usual_len: self.usual_len() })
     }
 }
 
@@ -178,7 +179,7 @@ impl Installed {
 /// may need a disk read.
 pub(crate) struct ScanStep {
     /// May include keys whose digests are outside `wanted`.
-    offsets: Vec<u64>,
+    pointers: Vec<Pointer>,
     wanted: ops::Range<u64>,
     seed: u64,
     usual_len: u64,
@@ -194,26 +195,26 @@ impl ScanStep {
     ) -> Result<u64, Fault> {
         // The following steps read the rest of the file.
         let _read_around = file.read_around();
-        self.visit(reading, |offset, len| file.ask(offset, len), |offset| file.record(offset), visit)
+        self.visit(reading, |offset, len| file.ask(offset, len), |pointer| file.follow(pointer), visit)
     }
 
     fn visit<'f>(
         &self,
         reading: Reading,
         ask: impl Fn(u64, u64),
-        record: impl Fn(u64) -> Result<Record<'f>, Fault>,
+        record: impl Fn(Pointer) -> Result<Record<'f>, Fault>,
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
         let len = match reading {
             Reading::Heads => RECORD_HEAD_LEN as u64,
             Reading::Records => self.usual_len,
         };
-        for (number, offset) in self.offsets.iter().enumerate() {
+        for (number, pointer) in self.pointers.iter().enumerate() {
             // Records are stored in write order, so these accesses are random.
-            if let Some(later) = self.offsets.get(number + ASKED_AHEAD) {
-                ask(*later, len);
+            if let Some(later) = self.pointers.get(number + ASKED_AHEAD) {
+                ask(later.offset(), len);
             }
-            let record = record(*offset)?;
+            let record = record(*pointer)?;
             let hash = KeyHash::of(record.key, self.seed);
             if self.wanted.contains(&hash.digest().into()) {
                 visit(hash, &record)?;

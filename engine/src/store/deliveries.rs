@@ -29,9 +29,13 @@ impl Store {
             }
             let guard = self.lock_sorted(index)?;
             let installed = guard.installed();
-            for offset in installed.range_offsets(Space::DELIVERIES, &Range::all(), Order::Ascending, usize::MAX)? {
-                let record = installed.record(offset)?;
-                let name = record.key.name.try_into().map_err(|_| installed.damaged(offset, "invalid delivery key"))?;
+            for pointer in installed.range_pointers(Space::DELIVERIES, &Range::all(), Order::Ascending, usize::MAX)? {
+                let record = installed.follow(pointer)?;
+                let name = record
+                    .key
+                    .name
+                    .try_into()
+                    .map_err(|_| installed.damaged(pointer.offset(), "invalid delivery key"))?;
                 if record.head.kind == Kind::Put {
                     let (revision, len) = (record.head.revision, record.head.value_len);
                     found.push(OpenDelivery { revision, slot: Slot(name), len });

@@ -12,7 +12,7 @@ use crate::command::{
     ReadTime, Run, RunOutput, Size, Stored, View, evaluate, evaluate_locally, read_local,
 };
 use crate::error::Fault;
-use crate::key::{Key, SegmentId, Space, ValueType, record_len};
+use crate::key::{Key, SegmentId, Space, ValueType};
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Guard, Installed, Kind};
 use smallvec::SmallVec;
@@ -234,7 +234,7 @@ impl Store {
         let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
         let (outcome, _) = with_nodes(self, command, |view| evaluate_locally(command, view, context, None)).ok()??;
         let is_complete = !matches!(outcome.reply, Reply::Failed(CommandError::OutOfMemory(_)));
-        is_complete.then(|| outcome.effects.iter().map(effect_len).sum())
+        is_complete.then(|| outcome.effects.iter().map(Effect::record_len).sum())
     }
 
     /// Returns the units of [work](crate::command::MAX_WORK) of the commands on collections executed since the start.
@@ -434,7 +434,7 @@ impl Store {
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
                 let hash = locked.hash(key.as_key());
-                locked.guard_mut(hash).reserve(effect_len(one))?;
+                locked.guard_mut(hash).reserve(one.record_len())?;
             }
             many => {
                 let sums = space_for(locked, many);
@@ -521,14 +521,6 @@ fn without_older(effects: Effects, locked: &Locked<'_>, revision: Revision) -> R
     Ok(left)
 }
 
-fn effect_len(effect: &Effect) -> u64 {
-    match effect {
-        Effect::Put { key, value, .. } => record_len(key.name.len(), value.len()),
-        Effect::Delete { key } => record_len(key.name.len(), 0),
-        Effect::Flush => 0,
-    }
-}
-
 /// Returns the total bytes that `effects` append to each locked segment. Reservations do not add up, so each segment
 /// must reserve its total in one call.
 fn space_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
@@ -537,7 +529,7 @@ fn space_for(locked: &Locked<'_>, effects: &[Effect]) -> Vec<u64> {
         let (Effect::Put { key, .. } | Effect::Delete { key }) = effect else { continue };
         let id = locked.guard(locked.hash(key.as_key())).id();
         if let Ok(position) = locked.guards.binary_search_by_key(&id, |guard| guard.id()) {
-            sums[position] += effect_len(effect);
+            sums[position] += effect.record_len();
         }
     }
     sums

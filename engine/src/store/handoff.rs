@@ -65,9 +65,9 @@ impl PinnedCut {
         let segment = hash.segment(self.segment_count());
         let (file, length) = self.file(segment.index())?;
         let Some(file) = file else { return Ok(()) };
-        let offsets = self.with(segment.index(), |installed| installed.offsets_with(hash))?;
-        for offset in offsets {
-            if let Some(record) = file.version_at(file.record(offset)?, length)?
+        let pointers = self.with(segment.index(), |installed| installed.pointers_with(hash))?;
+        for pointer in pointers {
+            if let Some(record) = file.version_at(file.follow(pointer)?, length)?
                 && let Some(stored) = file.stored(&record)?
             {
                 visit(hash, Version::new(record.key, stored));
@@ -102,20 +102,20 @@ impl PinnedCut {
         let covered = step.read(&file, Reading::Heads, &mut |hash, record| {
             if let Some(record) = file.version_at(*record, length)? {
                 if !is_unneeded(record.head.revision) {
-                    file.ask(record.offset, PREFETCH_MAX.min(record.head.record_len.into()));
+                    file.ask(record.offset(), PREFETCH_MAX.min(record.head.record_len.into()));
                 }
-                found.push((hash, record.offset));
+                found.push((hash, record.pointer));
             }
             Ok(())
         })?;
         found.sort_unstable_by_key(|(hash, _)| hash.digest());
         let (mut bytes, mut last) = (0, None);
-        for (hash, offset) in found {
+        for (hash, pointer) in found {
             if bytes >= max_bytes && last != Some(hash.digest()) {
                 return Ok(hash.digest().into());
             }
             last = Some(hash.digest());
-            let record = file.record(offset)?;
+            let record = file.follow(pointer)?;
             let revision = record.head.revision;
             let what = match record.head.kind {
                 Kind::Tombstone => Found::Removed(record.key),
@@ -212,8 +212,8 @@ impl HandoffReceiver<'_> {
         let guard = self.lock(hash.segment(self.place.segments))?;
         let installed = guard.installed();
         let mut keys = Vec::new();
-        for offset in installed.offsets_with(hash)? {
-            let record = installed.record(offset)?;
+        for pointer in installed.pointers_with(hash)? {
+            let record = installed.follow(pointer)?;
             if is_live(&record, upto) {
                 keys.push(record.key.to_buf());
             }

@@ -166,6 +166,11 @@ impl Layout {
         self.garbage.lock().files.iter().cloned().collect()
     }
 
+    /// Returns the bytes of the files queued as garbage.
+    pub(crate) fn garbage_len(&self) -> u64 {
+        self.garbage.lock().files.iter().map(|(_, length)| length).sum()
+    }
+
     /// Queues files for [`Layout::remove_flushed`].
     pub(super) fn add_flushed(&self, files: Vec<PathBuf>) {
         self.flushed.lock().extend(files);

@@ -220,12 +220,12 @@ impl<'s> Listing<'s> {
         let guard = self.store.lock_sorted(segment)?;
         let (installed, start) = (guard.installed(), from.key_or_anchor());
         let range = Range { start: Bound::Included(Bytes::copy_from_slice(start.name)), end: Bound::Unbounded };
-        for (count, offset) in
-            (1..).zip(installed.range_offsets(self.space, &range, Order::Ascending, LISTED_PER_LOCK)?)
+        for (count, pointer) in
+            (1..).zip(installed.range_pointers(self.space, &range, Order::Ascending, LISTED_PER_LOCK)?)
         {
-            let record = installed.record(offset)?;
-            let id =
-                NodeId::of(record.key).ok_or_else(|| installed.damaged(offset, "invalid key of a node or anchor"))?;
+            let record = installed.follow(pointer)?;
+            let id = NodeId::of(record.key)
+                .ok_or_else(|| installed.damaged(pointer.offset(), "invalid key of a node or anchor"))?;
             self.fetched.insert(id, (record.head.kind, (count == LISTED_PER_LOCK).then_some(segment)));
         }
         Ok(())

@@ -7,7 +7,7 @@ use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_large
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::{Guard, Reading, SegmentCut, SegmentFile, Totals};
+use crate::segment::{Guard, Pointer, Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cmp::Ordering;
@@ -35,12 +35,12 @@ impl Store {
     }
 }
 
-/// Maps `(segment, range, limit)` to the offsets of the newest records in the range, in the order of the walk.
-type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<u64>, Fault> + 'a;
+/// Maps `(segment, range, limit)` to the newest records in the range, in the order of the walk.
+type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<Pointer>, Fault> + 'a;
 
 /// One segment's part of a merge.
 struct Lane {
-    offsets: VecDeque<u64>,
+    pointers: VecDeque<Pointer>,
     chunk: usize,
     is_exhausted: bool,
 }
@@ -66,7 +66,7 @@ impl PartialOrd for Head<'_> {
 }
 
 /// Visits the keys of a range in `order`. `files` holds each segment's file and visible length, and `chunk` supplies
-/// record offsets in that order. `passes` is called with the segment number for each tombstone skipped.
+/// records in that order. `passes` is called with the segment number for each tombstone skipped.
 pub(super) fn merge(
     files: &[(Option<SegmentFile>, u64)],
     chunk: &ChunkOf<'_>,
@@ -78,30 +78,30 @@ pub(super) fn merge(
     let mut lanes: Vec<Lane> = Vec::with_capacity(files.len());
     let mut heads: BinaryHeap<Head<'_>> = BinaryHeap::with_capacity(files.len());
     for (segment, (file, _)) in files.iter().enumerate() {
-        let mut lane = Lane { offsets: VecDeque::new(), chunk: FIRST_CHUNK, is_exhausted: file.is_none() };
+        let mut lane = Lane { pointers: VecDeque::new(), chunk: FIRST_CHUNK, is_exhausted: file.is_none() };
         if let Some(file) = file {
             lane.fill(segment, chunk, range.clone())?;
-            if let Some(&offset) = lane.offsets.front() {
-                heads.push(Head { key: file.record(offset)?.key.name, segment, order });
+            if let Some(&pointer) = lane.pointers.front() {
+                heads.push(Head { key: file.follow(pointer)?.key.name, segment, order });
             }
         }
         lanes.push(lane);
     }
     while let Some(Head { key, segment, .. }) = heads.pop() {
         let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
-        let (Some(file), Some(offset)) = (file, lane.offsets.pop_front()) else { continue };
-        if let Some(record) = file.version_at(file.record(offset)?, *length)? {
+        let (Some(file), Some(pointer)) = (file, lane.pointers.pop_front()) else { continue };
+        if let Some(record) = file.version_at(file.follow(pointer)?, *length)? {
             match file.stored(&record)?.map(|stored| visit(key, stored)) {
                 Some(Walk::Stop) => return Ok(()),
                 Some(Walk::On) => {}
                 None => passes(segment),
             }
         }
-        if lane.offsets.is_empty() && !lane.is_exhausted {
+        if lane.pointers.is_empty() && !lane.is_exhausted {
             lane.fill(segment, chunk, range.after(Bytes::copy_from_slice(key), order))?;
         }
-        if let Some(&offset) = lane.offsets.front() {
-            heads.push(Head { key: file.record(offset)?.key.name, segment, order });
+        if let Some(&pointer) = lane.pointers.front() {
+            heads.push(Head { key: file.follow(pointer)?.key.name, segment, order });
         }
     }
     Ok(())
@@ -109,10 +109,10 @@ pub(super) fn merge(
 
 impl Lane {
     fn fill(&mut self, segment: usize, chunk: &ChunkOf<'_>, range: Range) -> Result<(), Fault> {
-        let offsets = chunk(segment, &range, self.chunk)?;
-        self.is_exhausted = offsets.len() < self.chunk;
+        let pointers = chunk(segment, &range, self.chunk)?;
+        self.is_exhausted = pointers.len() < self.chunk;
         self.chunk = (self.chunk * 4).min(MAX_CHUNK);
-        self.offsets = offsets.into();
+        self.pointers = pointers.into();
         Ok(())
     }
 }
@@ -130,9 +130,9 @@ pub struct PinnedCut {
     corrupt: Vec<(SegmentId, Fault)>,
     /// The files that single keys have been read from.
     files: Vec<OnceLock<Option<SegmentFile>>>,
-    /// The offsets of pinned versions that have been overwritten. Each page of a busy collection starts at the same
+    /// The pointers of pinned versions that have been overwritten. Each page of a busy collection starts at the same
     /// records, and would otherwise pass all their later versions again.
-    remembered: Mutex<HashMap<KeyBuf, u64>>,
+    remembered: Mutex<HashMap<KeyBuf, Pointer>>,
 }
 
 impl Drop for PinnedCut {
@@ -292,17 +292,18 @@ impl View for PinnedCut {
         }
         let newest = self.with(segment, |installed| {
             let file = self.files[segment].get_or_init(|| installed.share());
-            Ok(file.as_ref().zip(installed.newest(hash, key)?.map(|record| record.offset)))
+            Ok(file.as_ref().zip(installed.newest(hash, key)?.map(|record| record.pointer)))
         })?;
-        let Some((file, offset)) = newest else { return Ok(None) };
-        let known = if offset < length { Some(offset) } else { self.remembered.lock().get(&key.to_buf()).copied() };
-        let Some(record) = file.version_at(file.record(known.unwrap_or(offset))?, length)? else { return Ok(None) };
+        let Some((file, pointer)) = newest else { return Ok(None) };
+        let known =
+            if pointer.offset() < length { Some(pointer) } else { self.remembered.lock().get(&key.to_buf()).copied() };
+        let Some(record) = file.version_at(file.follow(known.unwrap_or(pointer))?, length)? else { return Ok(None) };
         if known.is_none() && key.name.len() <= MAX_REMEMBERED_LEN {
             let mut remembered = self.remembered.lock();
             if remembered.len() == MAX_REMEMBERED {
                 remembered.clear();
             }
-            remembered.insert(key.to_buf(), record.offset);
+            remembered.insert(key.to_buf(), record.pointer);
         }
         file.stored(&record)
     }
@@ -318,7 +319,7 @@ impl View for PinnedCut {
         let chunk = |segment: usize, range: &Range, limit| {
             self.with(segment, |installed| {
                 installed.sort()?;
-                installed.range_offsets(space, range, order, limit)
+                installed.range_pointers(space, range, order, limit)
             })
         };
         let passes = |segment: usize| self.store.segments[segment].pass_tombstone(self.segments[segment].generation);

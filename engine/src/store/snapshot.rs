@@ -14,7 +14,7 @@ use crate::command::{Command, EvaluationSettings, Footprint, Order, Range, Store
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
-use crate::segment::SegmentFile;
+use crate::segment::{Pointer, SegmentFile};
 use smallvec::SmallVec;
 use std::cell::{Cell, OnceCell};
 
@@ -30,7 +30,7 @@ struct Held<'c> {
 
 enum Source {
     /// The handle keeps the record from being updated in place.
-    Record { file: SegmentFile, offset: u64, is_verified: Cell<bool> },
+    Record { file: SegmentFile, pointer: Pointer, is_verified: Cell<bool> },
     /// A copy of a deferred version.
     Deferred { value_type: ValueType, value: Box<[u8]>, expires_at_ms: u64 },
 }
@@ -101,7 +101,7 @@ impl<'a> Snapshot<'a> {
             } else if let Some((record, file)) =
                 installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?)))
             {
-                let source = Source::Record { file, offset: record.offset, is_verified: Cell::new(false) };
+                let source = Source::Record { file, pointer: record.pointer, is_verified: Cell::new(false) };
                 records.push(Held { key, revision: record.head.revision, source });
             }
         }
@@ -130,8 +130,8 @@ impl View for Snapshot<'_> {
             Source::Deferred { value_type, ref value, expires_at_ms } => {
                 Ok(Some(Stored { value_type, value, revision, expires_at_ms }))
             }
-            Source::Record { ref file, offset, ref is_verified } => {
-                let record = file.record(offset)?;
+            Source::Record { ref file, pointer, ref is_verified } => {
+                let record = file.follow(pointer)?;
                 // A failed check aborts the command.
                 if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
             }

@@ -81,7 +81,7 @@ impl View for Locked<'_> {
         }
         // Recording the value before verifying it is safe: a failed check aborts the command.
         guard.installed().stored_unless(hash, key, |record| {
-            record.head.value_len >= LONG_VALUE && !self.checked.borrow_mut().insert((guard.id(), record.offset))
+            record.head.value_len >= LONG_VALUE && !self.checked.borrow_mut().insert((guard.id(), record.offset()))
         })
     }
 
@@ -109,7 +109,7 @@ impl View for Locked<'_> {
         let guards = self.all();
         let files: Vec<_> = guards.iter().map(|guard| (guard.installed().share(), u64::MAX)).collect();
         let chunk = |segment: usize, range: &Range, limit| {
-            guards[segment].installed().range_offsets(space, range, order, limit)
+            guards[segment].installed().range_pointers(space, range, order, limit)
         };
         let passes =
             |segment: usize| guards[segment].segment().pass_tombstone(guards[segment].installed().generation());

@@ -9,9 +9,10 @@ use crate::env::map::PrivateBytes;
 use crate::env::sim::{SimClock, SimDisk};
 use crate::env::{BLOCK, Disk, Environment, Open};
 use crate::files::page::{self, PAGE_LEN};
-use crate::key::{Generation, SegmentId};
+use crate::key::{FileId, Generation, SegmentId};
 use crate::position::LogPosition;
-use crate::segment::{Image, Place, Record, Segment, SegmentCut, Totals, check_segment_file};
+use crate::segment::{Image, Place, Record, Segment, SegmentCut, check_segment_file};
+use crate::segment::{head_checksum, value_checksum};
 use crate::version::ClusterVersion;
 use crate::wal::{self, BodyReader, FrameHead, FrameKind, HEAD_LEN, LogFiles, LogOptions, LogWriter, WalIndex};
 use std::path::Path;
@@ -61,8 +62,8 @@ fn read_image(mut file: Vec<u8>) {
     Image::put_checksum_right(&mut file);
     let Ok((_, image)) = Image::open(PrivateBytes::Owned(file)) else { return };
     let is_readable = (0..image.len()).all(|position| image.sorted(position).is_ok())
-        && image.offsets_between(0, 1 << 32, usize::MAX).is_ok()
-        && image.is_consistent(|offset| Some(offset as u32)).is_ok()
+        && image.pointers_between(0, 1 << 32, usize::MAX).is_ok()
+        && image.is_consistent(|pointer| Some(pointer.offset() as u32)).is_ok()
         && image.snapshot().is_ok();
     assert!(is_readable, "an image that opens must pass the checks of its lines");
 }
@@ -74,7 +75,7 @@ pub fn segment(data: &[u8]) {
         data.get(offset..offset.checked_add(len)?)
     };
     for offset in (0..data.len() as u64).step_by(8) {
-        let _ = Record::read(get, offset).and_then(|record| record.stored().map(|_| ()));
+        let _ = Record::read(get, FileId(3), offset).and_then(|record| record.stored().map(|_| ()));
     }
 
     let (environment, disk) = environment(PAGE_LEN + data.len());
@@ -88,29 +89,31 @@ pub fn segment(data: &[u8]) {
         slots: None,
     };
     let place = place(&environment, &directory, &shape);
-    let mut bytes = place.header_page(SegmentId(0), Generation(1));
+    let mut bytes = place.header_page(SegmentId(0), Generation(1), FileId(3));
     bytes.extend_from_slice(data);
-    put_record_checksums_right(&mut bytes[PAGE_LEN..]);
+    put_record_checksums_right(&mut bytes[PAGE_LEN..], FileId(3));
     let length = bytes.len() as u64 / 8 * 8;
     let path = directory.segments().join(Place::segment_name(SegmentId(0), Generation(1)));
     write(&disk, &path, &bytes);
-    let cut = SegmentCut { generation: Generation(1), length, totals: Totals::default() };
+    let cut = SegmentCut { generation: Generation(1), file: FileId(3), length, ..SegmentCut::default() };
     let checked = check_segment_file(&place, SegmentId(0), &cut, &path, &mut |_| Ok(()));
     let installed = Segment::waiting(SegmentId(0), cut).lock(&place).map(|_| ());
     assert!(installed.is_ok() || checked.is_err(), "a verified segment must be installable: {installed:?}");
 }
 
 /// Fixes the checksums of everything that parses as a record.
-fn put_record_checksums_right(mut bytes: &mut [u8]) {
+fn put_record_checksums_right(mut bytes: &mut [u8], file: FileId) {
+    let mut offset = PAGE_LEN;
     while bytes.len() >= 48 {
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize;
         let (record_len, value_len) = (word(4), word(20));
         let key_end = 48 + usize::from(u16::from_le_bytes([bytes[18], bytes[19]]));
         let Some(value) = bytes.get(key_end..key_end.saturating_add(value_len)) else { return };
-        let value_crc = crc32fast::hash(value);
-        bytes[24..28].copy_from_slice(&value_crc.to_le_bytes());
-        let head_crc = crc32fast::hash(&bytes[4..key_end]);
-        bytes[..4].copy_from_slice(&head_crc.to_le_bytes());
+        let checksum = value_checksum(value);
+        bytes[24..28].copy_from_slice(&checksum.to_le_bytes());
+        let checksum = head_checksum(&bytes[..key_end], file, offset as u64);
+        offset += record_len.max(8);
+        bytes[..4].copy_from_slice(&checksum.to_le_bytes());
         match bytes.split_at_mut_checked(record_len.max(8)) {
             Some((_, rest)) => bytes = rest,
             None => return,

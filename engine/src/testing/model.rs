@@ -149,7 +149,7 @@ impl Model {
         let (mut copy, context) = (self.clone(), Context { revision: Revision::ZERO, now_ms, max_value_len: 0 });
         let keys = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)).into();
         let contents = self.visible(database, now_ms).map(|(name, record)| read_all(name.clone(), record.value_type));
-        let reads = [keys].into_iter().chain(contents).map(|action| Command { database, action });
+        let reads = [keys].into_iter().chain(contents).map(|action| Command::new(database, action));
         reads.map(|command| (command.clone(), copy.execute(&command, context))).collect()
     }
 }

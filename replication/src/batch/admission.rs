@@ -7,27 +7,31 @@
 //!
 //! All replicas admit writes at the same time, and learn of each other's only from [reports](Resources). Each therefore
 //! keeps its estimated writes within a share of the headroom. Only the leader's drafts, one at a time, may use all of
-//! it. See `docs/decisions/0031-admission.md`.
+//! it. An estimated write carries its reservation as a limit, in case another replica's write enlarges its keys first.
+//! A write that leads to free space waits for compaction instead of being refused (S6). See
+//! `docs/decisions/0031-admission.md`.
 
 mod members;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use members::Presence;
-pub use members::Resources;
+pub use members::{Presence, Resources};
 
-use super::Refusal;
+use super::{BatchOutcome, Refusal};
 use crate::paxos::ReplicaId;
 use members::{Members, Outlook, Sample};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
-use skink_engine::command::{Command, Demand, Growth, MAX_WRITTEN_LEN, Size};
+use skink_engine::command::{
+    Command, CommandError, DEFAULT_MAX_VALUE_LEN, Demand, Excess, Growth, MAX_WRITTEN_LEN, Reply, Size, WriteKind,
+};
 use skink_engine::engine::{Engine, Headroom};
 use skink_engine::env::memory::{MemoryBudget, SMALL_BUFFER};
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -41,6 +45,10 @@ const SMALL_PART: u64 = 32;
 /// makes at most two. Small writes wait at `SMALL_WRITE_SHARES`. The last share is for errors of the estimates.
 const SHARES_PER_MEMBER: u64 = 4;
 const SMALL_WRITE_SHARES: u64 = 3;
+/// The commands of a batch may together rewrite one part in this many of the headroom beyond their estimates.
+const SLACK_PART: u64 = 4;
+/// A copy reserves one part in this many of a share beyond its estimate.
+const COPY_SLACK_PART: u64 = 128;
 /// Disks whose capacities differ by at most this many reserves count as equal. That is one WAL file.
 const CAPACITY_MARGIN: u64 = 4;
 /// For how long after a refusal all replicas reclaim space for that write.
@@ -66,10 +74,17 @@ pub enum Basis {
 pub enum Denial {
     /// It does not fit.
     Refused(Refusal),
-    /// It may fit later: after the writes in flight, or under another leader.
+    /// It may fit later: after the writes in flight, after a compaction, or under another leader.
     Wait,
     /// Its estimate is too large to rely on. It must be drafted or measured.
     Evaluate,
+}
+
+/// The disk space for an admitted write, in bytes.
+struct Grant {
+    disk: u64,
+    /// See [`Reservation::slack`].
+    slack: u64,
 }
 
 /// The admission control of one replica.
@@ -77,6 +92,8 @@ pub struct Admission {
     engine: Arc<Engine>,
     /// The most bytes of disk space in a small write.
     small_write: u64,
+    /// The most bytes by which a part of a write may exceed its estimate: a field and a value of the maximum length.
+    max_slack: u64,
     state: Mutex<State>,
     /// The last instance that is executed here.
     executed: AtomicU64,
@@ -89,9 +106,10 @@ struct State {
     stale_at: Duration,
     own: Headroom,
     outlook: Outlook,
-    /// Why this replica refuses all writes, and even deletes.
-    refuses_writes: Option<String>,
-    refuses_deletes: Option<String>,
+    /// Why this replica refuses each kind of write, if it does.
+    refusals: [Option<String>; WriteKind::ALL.len()],
+    /// Whether waiting may increase `own`.
+    can_reclaim: bool,
     members: Members,
     smallest_memory: MemoryBudget,
     is_up_to_date: bool,
@@ -103,8 +121,10 @@ struct State {
     /// The disk space of the reservations that have ended since `own` was measured.
     released_since_own: u64,
     report: Option<Resources>,
-    /// The disk space for the largest write that was recently refused, and when that is forgotten.
+    /// The disk space for the largest write that has recently lacked it, and when that is forgotten.
     refused: (u64, Duration),
+    /// The same for the largest write that has recently exceeded its limit.
+    exceeded: (u64, Duration),
     yielding_since: Option<Duration>,
 }
 
@@ -114,16 +134,22 @@ pub struct Reservation {
     disk: u64,
     memory: u64,
     growth: KeyGrowth,
+    /// The most bytes of records that the writes may produce.
+    max_written: u64,
+    excess: Excess,
+    /// The bytes by which the writes of its batch may together exceed their estimates.
+    slack: u64,
 }
 
 impl Admission {
-    pub(crate) fn new(engine: Arc<Engine>) -> Arc<Admission> {
+    /// Creates the admission control for a replica that knows no other members yet.
+    pub fn new(engine: Arc<Engine>) -> Arc<Admission> {
         let state = State {
             stale_at: Duration::ZERO,
             own: Headroom::default(),
             outlook: Outlook::default(),
-            refuses_writes: None,
-            refuses_deletes: None,
+            refusals: Default::default(),
+            can_reclaim: false,
             members: Members::default(),
             smallest_memory: own_memory(&engine),
             is_up_to_date: false,
@@ -133,10 +159,12 @@ impl Admission {
             released_since_own: 0,
             report: None,
             refused: (0, Duration::ZERO),
+            exceeded: (0, Duration::ZERO),
             yielding_since: None,
         };
         Arc::new(Admission {
             small_write: engine.disk_space().disk_space_reserve() / SMALL_PART,
+            max_slack: 2 * u64::from(engine.format().shape.max_value_len).max(DEFAULT_MAX_VALUE_LEN as u64),
             engine,
             state: Mutex::new(state),
             executed: AtomicU64::new(0),
@@ -173,61 +201,69 @@ impl Admission {
     #[inline]
     pub fn reserve(self: &Arc<Self>, demand: Demand, basis: Basis, growth: KeyGrowth) -> Result<Reservation, Denial> {
         let mut state = self.current(demand.disk);
-        self.check(&mut state, demand, basis)?;
-        Ok(self.add(&mut state, demand.disk, demand.memory, growth))
+        let Grant { disk, slack } = self.check(&mut state, demand, basis)?;
+        let mut reservation = self.add(&mut state, disk, demand.memory, growth);
+        (reservation.max_written, reservation.excess, reservation.slack) =
+            (disk.saturating_add(demand.worst_case.min(u32::MAX.into())), demand.excess, slack);
+        Ok(reservation)
     }
 
     /// Returns whether [`Admission::reserve`] would answer [`Denial::Wait`].
     pub fn must_wait(&self, demand: Demand, basis: Basis) -> bool {
-        self.check(&mut self.current(0), demand, basis) == Err(Denial::Wait)
+        matches!(self.check(&mut self.current(0), demand, basis), Err(Denial::Wait))
     }
 
     /// Checks that a small write has space on the local disk.
-    pub(crate) fn check_own_disk(&self, only_deletes: bool) -> Result<(), Refusal> {
-        self.current(0).check_own_disk(only_deletes)
+    pub(crate) fn check_own_disk(&self, kind: WriteKind) -> Result<(), Refusal> {
+        self.current(0).check_own_disk(kind)
     }
 
-    /// Returns whether a small write that grows the state has space in the cluster.
-    pub fn has_headroom(&self) -> bool {
+    /// Returns whether a small write of this kind has space in the cluster, or can wait for it.
+    pub fn has_headroom(&self, kind: WriteKind) -> bool {
         let state = self.current(0);
-        state.outlook.measured.writes > 0 && (state.refuses_writes.is_none() || state.outlook.is_own_disk_small)
+        let has_space = state.outlook.measured.get(kind) > 0
+            && (state.check_own_disk(kind).is_ok() || state.outlook.is_own_disk_small);
+        has_space || state.is_reclaiming(kind, self.small_write)
     }
 
     /// Returns whether a write that only carries one value of the maximum length might be refused.
     pub fn is_nearly_full(&self) -> bool {
-        let state = self.current(0);
         // The value goes to the WAL, and at most twice to a collection, whose old leaf may be as long.
-        state.own.writes.min(state.outlook.settled.writes) < 4 * u64::from(self.engine.format().shape.max_value_len)
+        self.current(0).settled(WriteKind::Add) < 4 * u64::from(self.engine.format().shape.max_value_len)
     }
 
-    /// Returns whether sweeping and reaping may go on. Their tombstones leave half of the reserve to compaction.
-    pub(crate) fn allows_cleanup(&self) -> bool {
-        self.current(0).outlook.settled.deletes > self.engine.disk_space().disk_space_reserve() / 4
+    /// Returns whether sweeping and reaping may go on.
+    pub fn allows_cleanup(&self) -> bool {
+        self.current(0).outlook.settled.get(WriteKind::Remove) > 0
     }
 
     #[inline]
-    fn check(&self, state: &mut State, demand: Demand, basis: Basis) -> Result<(), Denial> {
-        let Demand { mut disk, memory, worst_case, only_deletes, is_take } = demand;
-        // The copies of a few long jobs would otherwise take the space that compaction needs to reclaim them.
-        if is_take && disk > self.small_write {
-            disk = disk.max(self.engine.disk_space().headroom_to_compact());
+    fn check(&self, state: &mut State, demand: Demand, basis: Basis) -> Result<Grant, Denial> {
+        let Demand { mut disk, memory, worst_case, kind, excess } = demand;
+        let headroom = state.own.get(kind).min(state.outlook.measured.get(kind));
+        let is_refused_here = state.refusals[kind as usize].is_some();
+        if is_refused_here || headroom == 0 || basis == Basis::Measured && !self.fits(disk, headroom) {
+            return Err(self.deny(state, kind, disk, headroom));
         }
-        state.check_own_disk(only_deletes).map_err(Denial::Refused)?;
-        let own = state.own.get(only_deletes);
-        let headroom = own.min(state.outlook.measured.get(only_deletes));
-        if headroom == 0 || basis == Basis::Measured && !self.fits(disk, headroom) {
-            return Err(self.refuse(state, disk, headroom));
-        }
-        let available = own.min(state.outlook.settled.get(only_deletes)).saturating_sub(state.outlook.admitted);
+        let available = state.settled(kind).saturating_sub(state.outlook.admitted);
         let share = (available / (SHARES_PER_MEMBER * state.members.count() as u64)).max(self.small_write);
         let budget = state.smallest_memory;
+        let slack = match excess {
+            Excess::None | Excess::Copy => 0,
+            Excess::Rewrite => available / SLACK_PART,
+        };
+        // If an estimate has failed where a retry would fail too, the estimates cannot be trusted for a while.
+        let may_exceed = excess != Excess::None && state.exceeded.0 > disk + slack.min(self.max_slack);
         match basis {
-            Basis::Estimated if disk.max(worst_case) > share => return Err(Denial::Evaluate),
+            Basis::Estimated if disk.max(worst_case) > share || may_exceed => return Err(Denial::Evaluate),
             Basis::Estimated if memory > budget.max_estimated_write() || worst_case > budget.max_undrafted_write() => {
                 return Err(Denial::Evaluate);
             }
             Basis::Measured if memory > budget.max_undrafted_write() => {
                 return Err(Denial::Refused(exceeds_memory(memory, budget)));
+            }
+            Basis::Estimated if excess == Excess::Copy => {
+                disk += (share / COPY_SLACK_PART).min(MAX_WRITTEN_LEN as u64);
             }
             Basis::Estimated | Basis::Measured => {}
         }
@@ -237,7 +273,7 @@ impl Admission {
             state.disk_in_flight < share && state.disk_in_flight + disk <= available
         };
         let has_memory = memory <= SMALL_BUFFER as u64 || state.memory_in_flight < budget.max_writes_in_flight();
-        if has_disk && has_memory { Ok(()) } else { Err(Denial::Wait) }
+        if has_disk && has_memory { Ok(Grant { disk, slack }) } else { Err(Denial::Wait) }
     }
 
     /// Admits the leader's draft, which appends these bytes to the WAL and to the segments.
@@ -245,27 +281,30 @@ impl Admission {
         self: &Arc<Self>,
         wal_len: u64,
         records_len: u64,
-        only_deletes: bool,
+        kind: WriteKind,
     ) -> Result<Reservation, Denial> {
         // The space that is kept for compacting a segment grows too.
-        let growth = if only_deletes { 0 } else { records_len / self.engine.store().segment_count() as u64 };
+        let growth =
+            if kind > WriteKind::Remove { records_len / self.engine.store().segment_count() as u64 } else { 0 };
         let disk = wal_len + records_len + growth;
         let state = &mut *self.current(disk);
         let in_flight = state.disk_in_flight.saturating_add(state.outlook.admitted);
         let [own, measured, settled] =
-            [state.own, state.outlook.measured, state.outlook.settled].map(|it| it.get(only_deletes));
+            [state.own, state.outlook.measured, state.outlook.settled].map(|it| it.get(kind));
         let available = own.min(settled).saturating_sub(in_flight);
         let fits_elsewhere = self.fits(disk, settled.saturating_sub(in_flight));
         if !self.fits(disk, own) && fits_elsewhere && state.outlook.is_own_disk_small && self.begin_yield(state) {
             return Err(Denial::Wait);
         }
-        state.check_own_disk(only_deletes).map_err(Denial::Refused)?;
-        if self.fits(disk, available) {
+        let is_refused_here = state.refusals[kind as usize].is_some();
+        // Writes that lead to free space are not refused for the sake of others in flight.
+        let may_wait = disk <= self.small_write || kind != WriteKind::Add;
+        if !is_refused_here && self.fits(disk, available) {
             Ok(self.add(state, disk, 0, KeyGrowth::new()))
-        } else if disk <= self.small_write && own.min(measured) > 0 {
+        } else if !is_refused_here && may_wait && self.fits(disk, own.min(measured)) {
             Err(Denial::Wait)
         } else {
-            Err(self.refuse(state, disk, available))
+            Err(self.deny(state, kind, disk, available))
         }
     }
 
@@ -273,10 +312,17 @@ impl Admission {
         headroom > 0 && disk <= headroom.max(self.small_write)
     }
 
+    /// Decides on a write that lacks space, and makes all replicas reclaim some.
     #[cold]
-    fn refuse(&self, state: &mut State, disk: u64, available: u64) -> Denial {
+    fn deny(&self, state: &mut State, kind: WriteKind, disk: u64, available: u64) -> Denial {
         if disk >= state.refused.0 {
             state.refused = (disk, self.now() + RECLAIM_TIME);
+        }
+        if state.is_reclaiming(kind, disk) {
+            return Denial::Wait;
+        }
+        if let Err(refusal) = state.check_own_disk(kind) {
+            return Denial::Refused(refusal);
         }
         let place = if state.members.count() > 1 { " at the replicas that must store it" } else { "" };
         Denial::Refused(Refusal::DiskFull(format!(
@@ -298,7 +344,15 @@ impl Admission {
             self.publish_demand(state);
             self.is_report_due.store(true, Ordering::Release);
         }
-        Reservation { admission: Arc::clone(self), disk, memory, growth }
+        Reservation {
+            admission: Arc::clone(self),
+            disk,
+            memory,
+            growth,
+            max_written: disk,
+            excess: Excess::None,
+            slack: 0,
+        }
     }
 
     // ---- measurements ----
@@ -312,8 +366,7 @@ impl Admission {
     fn current(&self, disk: u64) -> MutexGuard<'_, State> {
         let now = self.now();
         let mut state = self.state.lock();
-        let is_significant = state.released_since_own.saturating_add(disk)
-            > state.outlook.settled.writes.min(state.own.writes) / SMALL_PART;
+        let is_significant = state.released_since_own.saturating_add(disk) > state.settled(WriteKind::Add) / SMALL_PART;
         if now >= state.stale_at || is_significant && state.released_since_own.max(disk) > self.small_write {
             self.measure(&mut state, now);
         }
@@ -323,7 +376,7 @@ impl Admission {
     #[cold]
     fn measure(&self, state: &mut State, now: Duration) {
         let engine = &self.engine;
-        let refusal = |only_deletes| match engine.disk_space().check_disk_space(only_deletes) {
+        let refusal = |kind| match engine.disk_space().check_disk_space(kind) {
             Err(fault) if fault.is_transient() => Some(fault.to_string()),
             // Admit the write if the check itself fails; the write will still detect a full disk.
             _ => None,
@@ -334,12 +387,15 @@ impl Admission {
             written: engine.store().written_bytes(),
         });
         state.own = engine.disk_space().headroom();
-        state.refuses_writes = refusal(false);
-        state.refuses_deletes = state.refuses_writes.as_ref().and_then(|_| refusal(true));
+        let is_full = refusal(WriteKind::Add).is_some();
+        state.refusals = WriteKind::ALL.map(|kind| is_full.then(|| refusal(kind)).flatten());
+        state.can_reclaim = engine.disk_space().can_reclaim();
         state.stale_at = now + MEASUREMENT_LIFETIME;
         state.released_since_own = 0;
-        if now >= state.refused.1 {
-            state.refused.0 = 0;
+        for (bytes, until) in [&mut state.refused, &mut state.exceeded] {
+            if now >= *until {
+                *bytes = 0;
+            }
         }
         self.combine(state);
     }
@@ -363,7 +419,7 @@ impl Admission {
     }
 
     /// Records the progress of execution. Call this before the reservations of executed writes end.
-    pub(crate) fn set_executed(&self, executed: Instance) {
+    pub fn set_executed(&self, executed: Instance) {
         self.executed.store(executed.get(), Ordering::Release);
     }
 
@@ -374,8 +430,15 @@ impl Admission {
         self.state.lock().smallest_memory
     }
 
-    /// Records who the other members are, and whether this replica's state is up to date.
-    pub(crate) fn set_members(&self, presence: BTreeMap<ReplicaId, Presence>, is_up_to_date: bool) {
+    /// Returns whether this replica's disk could hold the cluster's state if it were empty.
+    pub fn could_hold_state(&self) -> bool {
+        let state = self.state.lock();
+        let needed = state.members.live_bytes().map(|bytes| self.engine.disk_space().capacity_for(bytes));
+        state.report.zip(needed).is_some_and(|(own, needed)| own.capacity >= needed)
+    }
+
+    /// Records who the other members are, how far each takes part, and whether this replica has caught up.
+    pub fn set_members(&self, presence: BTreeMap<ReplicaId, Presence>, is_up_to_date: bool) {
         let mut state = self.state.lock();
         state.members.set_presence(presence);
         state.is_up_to_date = is_up_to_date;
@@ -383,14 +446,14 @@ impl Admission {
     }
 
     /// Records a peer's report.
-    pub(crate) fn on_report(&self, peer: ReplicaId, report: Resources) {
+    pub fn on_report(&self, peer: ReplicaId, report: Resources) {
         let mut state = self.state.lock();
         state.members.set_report(peer, report);
         self.combine(&mut state);
     }
 
     /// Measures the disk for the next report. `capacity` returns [`Resources::capacity`], and may take long.
-    pub(crate) fn prepare_report(&self, capacity: impl FnOnce() -> u64) {
+    pub fn prepare_report(&self, capacity: impl FnOnce() -> u64) {
         let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
         let report = Resources {
             memory: own_memory(&self.engine),
@@ -399,22 +462,25 @@ impl Admission {
             capacity: capacity(),
             admitted: 0,
             refused: 0,
+            can_reclaim: false,
+            live_bytes: self.engine.store().live_bytes(),
         };
         self.current(0).report = Some(report);
         self.is_report_due.store(true, Ordering::Release);
     }
 
     /// Returns the report for the peers, if one is due.
-    pub(crate) fn take_report(&self) -> Option<Resources> {
+    pub fn take_report(&self) -> Option<Resources> {
         if !self.is_report_due.load(Ordering::Relaxed) || !self.is_report_due.swap(false, Ordering::Acquire) {
             return None;
         }
         // Measure again. Subtracting what was written since would count a write twice if it had already allocated its
         // space then, and the peers would refuse even deletes.
         let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
+        let can_reclaim = self.engine.disk_space().can_reclaim();
         let state = self.state.lock();
-        let report = state.report?;
-        Some(Resources { headroom, executed, admitted: state.disk_in_flight, refused: state.refused.0, ..report })
+        let (admitted, refused) = (state.disk_in_flight, state.refused.0);
+        Some(Resources { headroom, executed, admitted, refused, can_reclaim, ..state.report? })
     }
 
     /// Begins to pass on the lead, unless that has recently failed. Returns whether it is in progress.
@@ -431,22 +497,67 @@ impl Admission {
 }
 
 impl State {
+    fn check_own_disk(&self, kind: WriteKind) -> Result<(), Refusal> {
+        self.refusals[kind as usize].as_ref().map_or(Ok(()), |why| Err(Refusal::DiskFull(why.clone())))
+    }
+
+    /// Returns whether a write that lacks `disk` bytes should wait for a compaction. One that adds data never does.
+    fn is_reclaiming(&self, kind: WriteKind, disk: u64) -> bool {
+        kind != WriteKind::Add
+            && (self.can_reclaim && self.own.get(kind) < disk || self.members.is_any_reclaiming(kind, disk))
+    }
+
+    /// Returns the cluster's headroom once its members have executed all that this replica has.
     #[inline]
-    fn check_own_disk(&self, only_deletes: bool) -> Result<(), Refusal> {
-        let refusal = if only_deletes { &self.refuses_deletes } else { &self.refuses_writes };
-        refusal.as_ref().map_or(Ok(()), |why| Err(Refusal::DiskFull(why.clone())))
+    fn settled(&self, kind: WriteKind) -> u64 {
+        self.own.get(kind).min(self.outlook.settled.get(kind))
     }
 }
 
 impl Reservation {
+    /// Limits a write to its reservation and its part of the slack, for a batch of at most `batch_len` commands. Then
+    /// adds the reservation to that of the batch.
+    #[inline]
+    pub fn add_to_batch(mut self, command: &mut Command, batch_len: usize, batch: &mut Option<Reservation>) {
+        if self.excess != Excess::None {
+            let max_slack = self.admission.max_slack * command.parts().len() as u64;
+            self.max_written += (self.slack / batch_len as u64).min(max_slack);
+            // No command can write 4 GiB.
+            command.max_written = u32::try_from(self.max_written).ok().and_then(NonZeroU32::new);
+        }
+        self.add_to(batch);
+    }
+
     /// Adds this reservation to `total`, so that they end together.
     #[inline]
-    pub fn add_to(mut self, total: &mut Option<Reservation>) {
+    pub(super) fn add_to(mut self, total: &mut Option<Reservation>) {
         let Some(total) = total else { return *total = Some(self) };
         total.disk += std::mem::take(&mut self.disk);
         total.memory += self.memory;
+        total.max_written += self.max_written;
+        total.excess = total.excess.max(self.excess);
         if !self.growth.is_empty() {
             total.growth.append(&mut self.growth);
+        }
+    }
+
+    /// Returns the most bytes of records that the writes may produce.
+    pub fn max_written(&self) -> u64 {
+        self.max_written
+    }
+
+    /// Ends the reservation of a batch, and notes the writes that have exceeded their limits.
+    #[inline]
+    pub fn end(self, outcome: &BatchOutcome) {
+        if self.excess == Excess::None {
+            return;
+        }
+        for reply in outcome.iter().flatten() {
+            if let Reply::Failed(CommandError::OverReservation { needed }) = reply {
+                let until = self.admission.now() + RECLAIM_TIME;
+                let mut state = self.admission.state.lock();
+                state.exceeded = (state.exceeded.0.max(*needed), until);
+            }
         }
     }
 

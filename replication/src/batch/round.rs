@@ -277,7 +277,7 @@ impl Round {
 
     /// Closes the current call's transaction and admits it. Returns `None` if it has no writes.
     fn close_call(&mut self) -> Result<Option<Writes>, Denial> {
-        let (records_len, only_deletes) = (self.draft.records_len(), self.draft.only_deletes());
+        let (records_len, kind) = (self.draft.records_len(), self.draft.write_kind());
         let failed = |fault| Denial::Refused(Refusal::Unavailable(format!("{fault}; the request was not executed")));
         let Some(transaction) = self.draft.close().map_err(failed)? else { return Ok(None) };
         let (batch_len, encoded) = if let Action::Apply(_) = transaction.action {
@@ -288,7 +288,7 @@ impl Round {
             (transaction.size(), None)
         };
         let wal_len = encoded.as_ref().map_or(batch_len, |(_, payload)| payload.len()) as u64;
-        let reservation = self.admission.upgrade().map(|it| it.reserve_draft(wal_len, records_len, only_deletes));
+        let reservation = self.admission.upgrade().map(|it| it.reserve_draft(wal_len, records_len, kind));
         Ok(Some(Writes { transaction, batch_len, encoded, reservation: reservation.transpose()? }))
     }
 }

@@ -2,6 +2,7 @@
 
 mod stop_safety;
 
+use crate::batch::admission::Presence;
 use crate::paxos::ReplicaId;
 use crate::types::address::Advertised;
 use crate::types::alarm::Alarm;
@@ -141,6 +142,22 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Returns how far each of the other members takes part, for admission.
+    pub fn presence(&self) -> BTreeMap<ReplicaId, Presence> {
+        let peers = self.replicas.iter().filter(|peer| peer.replica != self.own);
+        let presence = peers.map(|peer| match peer.condition {
+            Condition::Unreachable | Condition::Removed => (peer.replica, Presence::Absent),
+            Condition::DiskFull | Condition::Installing => (peer.replica, Presence::Connected),
+            _ => (peer.replica, Presence::Serving),
+        });
+        presence.collect()
+    }
+
+    /// Returns whether this replica is catching up, or installing a checkpoint.
+    pub fn is_recovering(&self) -> bool {
+        self.own().is_some_and(|own| matches!(own.condition, Condition::CatchingUp | Condition::Installing))
+    }
+
     /// Returns the highest instance that any replica knows to be decided.
     pub fn decided(&self) -> Instance {
         self.replicas.iter().map(|replica| replica.decided).max().unwrap_or_default()

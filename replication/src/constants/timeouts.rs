@@ -66,6 +66,10 @@ pub(crate) const ABSTAIN_PERIOD_TICKS: u64 = 3000;
 /// Ticks of a full disk after which a peer should lead, and ticks without space on the peers after which this replica
 /// may lead again. It spans several status reports.
 pub(crate) const DISK_FULL_TICKS: u64 = 50;
+/// How long a hand-off or a checkpoint transfer may lack disk space before the replica discards its old state.
+pub(crate) const STUCK_TRANSFER_TICKS: u64 = 500;
+/// The same for execution. That is longer, because another program may have filled the disk only for a moment.
+pub(crate) const STUCK_EXECUTION_TICKS: u64 = 3000;
 
 const _: () = {
     assert!(FAST_ROUND_TICKS < ELECTION_TICKS);
@@ -139,6 +143,9 @@ pub(crate) const BROKEN_LINK_TICKS: u64 = 60;
 pub(crate) const RECOVERING_TICKS: u64 = 30;
 /// Ticks for which the leader's disk must count as slow, which already takes seconds of slow writes.
 pub(crate) const SLOW_DISK_TICKS: u64 = 100;
+/// For how long after its start a replica is not ready because it cannot reach a member that its peers reach. This
+/// outlasts the usual caches of DNS names.
+pub(crate) const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Additional ticks per better candidate, so that its ballot arrives first.
 pub(crate) const TAKEOVER_STAGGER_TICKS: u64 = 30;
 /// Ticks without a reason to take over after which the wait, which doubles with each takeover, is reset.

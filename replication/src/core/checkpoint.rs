@@ -328,13 +328,13 @@ impl Checkpoints {
         };
         let is_due = !is_log_needed && !self.is_in_flight();
         let has_waited = is_due && core.cx.now >= *self.space_wanted.get_or_insert(core.cx.now) + MARKER_WAIT_TICKS;
-        has_waited || is_due && core.ordering.leads() || core.cx.engine.disk_space().is_disk_full()
+        has_waited || is_due && core.ordering.leads() || core.cx.engine.disk_space().is_short()
     }
 
-    /// Takes a checkpoint unless one is in progress. The leader requests a cluster-wide one, unless its disk is full
-    /// and a marker may not fit in its WAL.
+    /// Takes a checkpoint unless one is in progress. The leader requests a cluster-wide one, unless its disk is short
+    /// of space: a marker may not fit in its WAL, or may wait behind a batch that needs the checkpoint.
     pub(crate) fn take_soon(&mut self, core: &mut Core, gate: ProposalGate) {
-        if !core.ordering.leads() || core.cx.engine.disk_space().is_disk_full() {
+        if !core.ordering.leads() || core.cx.engine.disk_space().is_short() {
             self.cut_between_markers(core);
         } else if !self.is_wanted() {
             self.request(&mut core.cx, &mut core.ordering, &core.execution, gate, Box::new(|_| ()));

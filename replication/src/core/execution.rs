@@ -10,10 +10,12 @@ pub(crate) mod partial_batch;
 pub mod read_ahead;
 mod replay_estimate;
 pub(crate) mod slice;
+mod space;
 mod workers;
 
 use crate::batch::LocalCommand;
 use crate::batch::progress::Progress;
+use crate::core::context::Context;
 use crate::core::context::output::PendingReply;
 use crate::core::options::NodeOptions;
 use crate::core::ordering::Ordering;
@@ -27,6 +29,7 @@ use replay_estimate::{RecentWork, ReplayEstimate};
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+use space::SpaceCredit;
 use std::sync::Arc;
 use std::time::Duration;
 use workers::WorkerPool;
@@ -63,6 +66,7 @@ pub(crate) struct Execution {
     blocked_by: Option<String>,
     /// When blocked execution is tried again, on the monotonic clock.
     retry_at: Duration,
+    space: SpaceCredit,
     /// Whether all segments are installed, or execution has stopped waiting for them.
     are_installed: bool,
     /// During a hand-off, the instance of the donor's cut. In-order execution is paused while this is set.
@@ -89,13 +93,14 @@ pub(crate) struct Execution {
 }
 impl Execution {
     /// Continues after `progress`. The WAL has entries up to `wal_end`.
-    pub(crate) fn new(progress: Progress, wal_end: Instance) -> Execution {
+    pub(crate) fn new(cx: &Context, progress: Progress, wal_end: Instance) -> Execution {
         Execution {
             progress,
             backlog: Backlog::default(),
             current: None,
             blocked_by: None,
             retry_at: Duration::ZERO,
+            space: SpaceCredit::new(cx),
             are_installed: false,
             snapshot_index: None,
             skipped: Instance::ZERO,
@@ -193,6 +198,11 @@ impl Execution {
     /// Returns whether execution is waiting for disk space.
     pub(crate) fn is_full(&self) -> bool {
         self.blocked_by.is_some()
+    }
+
+    /// Returns whether the disk has so much space that a recovery can do without checkpoints for a while.
+    pub(crate) fn has_ample_space(&self) -> bool {
+        self.space.is_ample()
     }
 
     /// Returns the error that blocks execution.

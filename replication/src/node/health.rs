@@ -3,9 +3,11 @@
 
 pub(crate) mod corruption;
 mod disk_speed;
+mod first_contact;
 mod incidents;
 mod readiness;
 mod state_loss;
+mod stuck;
 pub(crate) mod takeover;
 
 use crate::cluster::status::{Condition, Incidents};
@@ -15,13 +17,16 @@ use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
 use crate::core::execution::Execution;
 use crate::core::ordering::wal::Wal;
-use crate::paxos::{Candidacy, Rule};
+use crate::paxos::{Candidacy, ReplicaId, Rule};
 use crate::recovery::Recovery;
 use corruption::Corruption;
 use disk_speed::DiskSpeed;
+use first_contact::FirstContact;
 use incidents::IncidentCounter;
 use readiness::Readiness;
+use skink_engine::command::WriteKind;
 use state_loss::StateLoss;
+use stuck::Stuck;
 
 /// The health of this replica.
 #[derive(Default)]
@@ -41,7 +46,9 @@ pub(crate) struct Health {
     /// Whether a graceful shutdown has begun.
     is_stopping: bool,
     readiness: Readiness,
+    first_contact: FirstContact,
     state_loss: StateLoss,
+    stuck: Stuck,
     incidents: IncidentCounter,
     pub(crate) corruption: Corruption,
     pub(crate) disk_speed: DiskSpeed,
@@ -51,7 +58,9 @@ impl Health {
     /// Tracks whether recovery is complete, and whether the disk is full or slow.
     pub(crate) fn tick(&mut self, core: &mut Core, recovery: &mut Recovery, checkpoints: &Checkpoints) {
         self.readiness = self.readiness.next(core, recovery, checkpoints);
+        self.first_contact = self.first_contact.next(core, self.readiness == Readiness::Ready);
         self.state_loss.tick(core, recovery);
+        self.stuck.tick(core, recovery);
         if recovery.is_up_to_date(core) && core.cx.now >= self.doubtful_until {
             recovery.caught_up();
         }
@@ -72,8 +81,19 @@ impl Health {
     pub(crate) fn is_ready(&self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints) -> bool {
         self.readiness.next(core, recovery, checkpoints) == Readiness::Ready
             && self.readiness == Readiness::Ready
+            && self.first_contact != FirstContact::Awaited
             && !self.is_stopping
             && !self.corruption.is_active()
+    }
+
+    /// Returns a member that this replica has not reached for minutes since its start, although its peers do.
+    pub(crate) fn unreached_member(&self) -> Option<ReplicaId> {
+        if let FirstContact::Overdue(member) = self.first_contact { Some(member) } else { None }
+    }
+
+    /// See [`stuck`].
+    pub(crate) fn is_stuck_for_space(&self, core: &Core, recovery: &Recovery) -> bool {
+        self.stuck.is_detected(core, recovery)
     }
 
     /// Returns whether all members are reachable and none has the state.
@@ -167,14 +187,15 @@ impl Health {
 /// Clears the record of writes that did not fit on the disk, when it is worth trying them again.
 fn retry_refused_writes(cx: &Context, wal: &mut Wal, execution: &mut Execution) {
     let (now, engine) = (cx.now, &cx.engine);
-    if wal.has_refused_payload() && engine.disk_space().check_disk_space(false).is_ok() {
+    if wal.has_refused_payload() && engine.disk_space().check_disk_space(WriteKind::Add).is_ok() {
         wal.forget_refusal();
     }
     // During a hand-off it is incoming data that waits for space. Clear the state to request some and see whether
     // it fits.
     let is_check_due =
         execution.snapshot_index().is_some() && execution.is_full() && now.is_multiple_of(DISK_FULL_TICKS);
-    if is_check_due && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.disk_space().check_disk_space(false).is_ok())
+    if is_check_due
+        && (now.is_multiple_of(ABSTAIN_PERIOD_TICKS) || engine.disk_space().check_disk_space(WriteKind::Add).is_ok())
     {
         execution.set_blocked(None);
     }

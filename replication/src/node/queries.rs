@@ -193,6 +193,11 @@ impl Node {
         self.core.lacks_disk_space()
     }
 
+    /// Returns whether this replica cannot catch up because its disk is full, while the others serve without it.
+    pub fn is_stuck_for_space(&self) -> bool {
+        self.health.is_stuck_for_space(&self.core, &self.recovery)
+    }
+
     /// Returns the disk-full error that blocks execution.
     pub(crate) fn execution_blocked_by(&self) -> Option<&str> {
         self.core.execution.blocked_by()
@@ -302,6 +307,12 @@ impl Node {
     /// Describes how the system clock differs from the cluster time, if they do not agree.
     pub(crate) fn clock_skew(&self) -> Option<String> {
         self.core.cx.peers.clocks.skew(self.core.cx.clock())
+    }
+
+    /// Describes a member that this replica has not reached for minutes since its start, although its peers do.
+    pub(crate) fn unreached_member(&self) -> Option<String> {
+        let member = self.health.unreached_member()?;
+        Some(format!("this replica has not reached replica {member} since it started, although another replica does"))
     }
 
     /// Describes this replica's disk, if it is much slower than those of a quorum.

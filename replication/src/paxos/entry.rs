@@ -26,7 +26,7 @@ pub struct Barrier {
 
 impl Entry {
     /// Maximum encoded size of an entry in bytes, excluding its key digests.
-    pub(super) const MAX_FIXED_LEN: u64 = 64;
+    pub(super) const MAX_FIXED_LEN: u64 = 74;
 
     /// Returns an upper bound on the encoded size, in bytes.
     pub(crate) fn max_encoded_len(&self) -> u64 {

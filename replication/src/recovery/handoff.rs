@@ -260,11 +260,15 @@ impl Recovery {
                 Some(PendingFastForward { donor: from, record: *record, settings, checked_log_end });
             return core.cx.wake();
         }
+        let can_replay = !self.phase.is_handoff() && !core.ordering.is_new() && !self.download.lacks_disk_space(core);
         let objection = if trigger == Trigger::Gap {
             // Without a fast-forward, the headers up to the cut would never arrive.
             Some("its headers are trimmed, and no quorum of peers is up to date")
         } else if core.lacks_initial_state() {
             Some("the membership has changed, and no quorum of other replicas is up to date")
+        } else if can_replay && !core.execution.has_ample_space() {
+            // S6: compaction pauses during a hand-off. Only an up-to-date quorum could help if it filled the disk.
+            Some("the disk is low on space, which a replay can reclaim")
         } else {
             (self.phase.is_seeking_donor() && !core.execution.may_leave_order())
                 .then_some("a multi-key read is in progress")

@@ -1,4 +1,5 @@
-//! The rebuild of a member that has lost votes to corruption: its WAL, its manifests or its label.
+//! The rebuild of a member that has lost votes to corruption: its WAL, its manifests or its label. A member
+//! whose old state leaves no space to catch up takes the same way, but does not keep its files.
 //!
 //! ```text
 //! found while serving: note it in the catalog, start again
@@ -23,17 +24,52 @@ use crate::core::ordering::rollback_detection;
 use crate::paxos::{Configuration, ReplicaId};
 use crate::repair_log::{self, RepairKind, RepairLog};
 use crate::types::encoding::extend;
+use serde::{Deserialize, Serialize};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::manifest::{self, Manifest};
 use skink_engine::directory::{Directory, Format, Stage, label};
 use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
+use std::io;
 use std::path::{Path, PathBuf};
 use survey::Survey;
 
-/// The catalog entry for corruption that was found while serving, and that startup may not notice.
+/// The catalog entry for a [`Reason`].
 const CATALOG_KEY: &str = "rebuild";
+
+/// A reason for a rebuild that was found while serving, and that startup may not notice.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+enum Reason {
+    /// A WAL file is corrupt.
+    Corrupt { file: String, offset: u64, what: String },
+    /// Reading a WAL file has failed, which may not happen again.
+    Unreadable { file: String },
+    /// The disk cannot hold the old state and what is needed to catch up.
+    NoSpace,
+}
+
+impl Reason {
+    fn load(environment: &Environment, directory: &Directory) -> Option<Reason> {
+        postcard::from_bytes(&Catalog::read_only(environment, &directory.catalog()).ok()?.get(CATALOG_KEY)?).ok()
+    }
+
+    fn store(&self, engine: &Engine) -> Result<(), Fault> {
+        engine.catalog()?.put(CATALOG_KEY, &extend(Vec::new(), self))
+    }
+
+    fn into_fault(self, directory: &Directory) -> Fault {
+        match self {
+            Reason::Corrupt { file, offset, what } => Fault::corrupt(&directory.log().join(file), offset, what),
+            Reason::Unreadable { file } => Fault::corrupt(&directory.log().join(file), 0, "the disk cannot read it"),
+            Reason::NoSpace => Fault::Full {
+                action: "catching up in",
+                path: directory.root().to_path_buf(),
+                source: io::Error::new(io::ErrorKind::StorageFull, "the old state leaves no space for the new one"),
+            },
+        }
+    }
+}
 
 /// Returns the file of a fault, if it is corrupt or unreadable, and only a rebuild can replace it.
 fn lost_file<'f>(fault: &'f Fault, directory: &Directory) -> Option<&'f Path> {
@@ -55,9 +91,8 @@ fn lost_file<'f>(fault: &'f Fault, directory: &Directory) -> Option<&'f Path> {
 /// Returns the fault to pass to [`Rebuild::prepare`].
 pub fn check_not_due(environment: &Environment, root: &Path) -> Result<(), Fault> {
     let directory = Directory::at(root);
-    let entry = Catalog::read_only(environment, &directory.catalog()).ok().and_then(|it| it.get(CATALOG_KEY));
-    if let Some((file, offset, what)) = entry.and_then(|it| postcard::from_bytes::<(String, u64, String)>(&it).ok()) {
-        return Err(Fault::corrupt(&directory.log().join(file), offset, what));
+    if let Some(reason) = Reason::load(environment, &directory) {
+        return Err(reason.into_fault(&directory));
     }
     match directory.pending_copy(environment) {
         Ok(Some(_)) => Err(Fault::corrupt(&directory.checkpoints(), 0, "an interrupted rebuild has set it aside")),
@@ -72,12 +107,12 @@ pub fn after_fault(engine: &Engine, configuration: &Configuration, fault: Fault)
     let Some(path) = lost_file(&fault, directory).filter(|_| configuration.can_spare_a_member()) else { return fault };
     // Startup reads all manifests, but may skip most of the WAL.
     if let Ok(file) = path.strip_prefix(directory.log()) {
-        let (offset, what) = match &fault {
-            Fault::Corrupt { offset, what, .. } => (*offset, what.as_str()),
-            _ => (0, "the disk cannot read it"),
+        let file = file.to_string_lossy().into_owned();
+        let reason = match &fault {
+            Fault::Corrupt { offset, what, .. } => Reason::Corrupt { file, offset: *offset, what: what.clone() },
+            _ => Reason::Unreadable { file },
         };
-        let entry = extend(Vec::new(), &(file.to_string_lossy(), offset, what));
-        if let Err(error) = engine.catalog().and_then(|catalog| catalog.put(CATALOG_KEY, &entry)) {
+        if let Err(error) = reason.store(engine) {
             tracing::error!(%error, "cannot record that this replica must be rebuilt");
             return fault;
         }
@@ -85,11 +120,27 @@ pub fn after_fault(engine: &Engine, configuration: &Configuration, fault: Fault)
     Fault::StartAgain(fault.without_advice())
 }
 
+/// Records that a member which is [stuck](crate::node::Node::is_stuck_for_space) must discard its state.
+///
+/// # Errors
+/// Returns [`Fault::StartAgain`] once that is durable, or else an IO error. If the catalog has no space, nothing
+/// happens.
+pub fn request_for_space(engine: &Engine) -> Result<(), Fault> {
+    match Reason::NoSpace.store(engine) {
+        Ok(()) => Err(Fault::StartAgain(
+            "the disk has no space to catch up beside the old state; restarting to replace it by the peers' state"
+                .into(),
+        )),
+        Err(fault) if fault.is_transient() => Ok(()),
+        Err(fault) => Err(fault),
+    }
+}
+
 /// The result of an attempt to rebuild.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attempt {
-    /// The old files are in this folder, and the next start joins the cluster as a new incarnation.
-    Replaced(PathBuf),
+    /// The next start joins the cluster as a new incarnation. The old files are in this folder, if they are kept.
+    Replaced(Option<PathBuf>),
     /// It is not possible yet, for this reason.
     Postponed(String),
 }
@@ -104,6 +155,8 @@ pub struct Rebuild {
     /// The incarnation in the label, unless that is lost.
     incarnation: Option<u64>,
     fault: Fault,
+    /// What an earlier process has recorded, if anything.
+    reason: Option<Reason>,
     /// The free bytes without which the new state cannot fit.
     needed_space: u64,
     survey: Survey,
@@ -116,7 +169,8 @@ impl Rebuild {
     /// Returns `fault` if a rebuild is not its remedy. Also fails if the replica has diverged or was rolled back, if
     /// `FORMAT` or the catalog is unreadable, or on an IO error.
     pub fn prepare(environment: &Environment, root: &Path, own: ReplicaId, fault: Fault) -> Result<Rebuild, Fault> {
-        if lost_file(&fault, &Directory::at(root)).is_none() {
+        let reason = Reason::load(environment, &Directory::at(root));
+        if reason.is_none() && lost_file(&fault, &Directory::at(root)).is_none() {
             return Err(fault);
         }
         let (directory, Some(format @ Format { stage: Stage::Complete, .. })) = Directory::take(environment, root)?
@@ -153,6 +207,7 @@ impl Rebuild {
             catalog,
             own,
             fault,
+            reason,
         })
     }
 
@@ -176,6 +231,21 @@ impl Rebuild {
         self.survey.heard(peer, report);
     }
 
+    /// Gives up waiting, so that the replica tries its own files again. It stays decided only if they are corrupt.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub fn postpone(self) -> Result<(), Fault> {
+        match self.reason {
+            Some(Reason::Unreadable { .. } | Reason::NoSpace) => self.catalog.remove(CATALOG_KEY),
+            Some(Reason::Corrupt { .. }) | None => Ok(()),
+        }
+    }
+
+    fn keeps_old_files(&self) -> bool {
+        self.reason != Some(Reason::NoSpace)
+    }
+
     /// Replaces the data directory with an empty one, if the peers and the disk allow that now.
     ///
     /// # Errors
@@ -195,7 +265,9 @@ impl Rebuild {
             )));
         }
         let free = self.environment.disk.free_bytes(root).map_err(Fault::io("checking free space at", root))?;
-        if free < self.needed_space {
+        if !self.keeps_old_files() {
+            self.directory.discard_segments(&self.environment)?;
+        } else if free < self.needed_space {
             return Ok(Attempt::Postponed(format!(
                 "the new state needs at least {} MiB beside the old files, but only {} MiB are free; free some space",
                 self.needed_space.div_ceil(1 << 20),
@@ -211,7 +283,7 @@ impl Rebuild {
     fn replace(&self, found: Found) -> Result<Attempt, Fault> {
         let Rebuild { environment, directory, catalog, .. } = self;
         let now_ms = environment.clock.system_ms();
-        if directory.pending_copy(environment)?.is_none() {
+        if self.keeps_old_files() && directory.pending_copy(environment)?.is_none() {
             let mut log = RepairLog::load(catalog);
             log.begin(RepairKind::Replica, &self.fault, now_ms);
             log.store(catalog)?;
@@ -239,7 +311,10 @@ impl Rebuild {
         label::write(environment, directory.root(), &label.encode())?;
         catalog.keep_only(repair_log::CATALOG_KEY)?;
         directory.start_over(environment)?;
-        Ok(Attempt::Replaced(copy))
+        if !self.keeps_old_files() {
+            directory.remove_old_copies(environment)?;
+        }
+        Ok(Attempt::Replaced(self.keeps_old_files().then_some(copy)))
     }
 }
 
@@ -248,9 +323,13 @@ pub(crate) fn was_member(catalog: &Catalog) -> Result<bool, Fault> {
     Ok(catalog.last_incarnation()?.is_some())
 }
 
-/// Returns the size of the live records in the newest checkpoint with a readable manifest, or 0.
+/// Returns the size of the live records in the newest checkpoint with a readable manifest, or 0 if there is none or
+/// the segments have been discarded.
 fn live_bytes(environment: &Environment, directory: &Directory) -> u64 {
     let (disk, folder) = (environment.disk.as_ref(), directory.checkpoints());
+    if disk.list(&directory.segments()).is_ok_and(|names| names.is_empty()) {
+        return 0;
+    }
     let names = disk.list(&folder).unwrap_or_default();
     let newest = names.iter().rev().find_map(|name| Manifest::read(disk, &folder.join(name)).ok());
     newest.iter().flat_map(|it| &it.segments).fold(0, |sum, cut| sum.saturating_add(cut.totals.live_bytes))

@@ -185,7 +185,11 @@ impl SegmentCopier {
             return Ok(());
         };
         let receiver = cx.engine.checkpoint_receiver();
-        let begin = || receiver.begin_segment(instance, segment, part.generation, part.length).map(Box::new);
+        let begin = || {
+            receiver
+                .begin_segment(instance, segment, part.generation, part.file, part.length, part.pointer_sum)
+                .map(Box::new)
+        };
         let written = incoming.map_or_else(begin, Ok).and_then(|mut incoming| {
             incoming.write(segment, part.offset, &part.bytes)?;
             Ok(incoming)

@@ -32,7 +32,7 @@ pub(super) fn for_corruption(fault: Fault, root: &Path, is_member: bool) -> Faul
     } else if *path == directory.format() || path.starts_with(directory.checkpoints()) && !fault.is_salvageable() {
         "restore a backup".into()
     } else if path.starts_with(directory.catalog()) {
-        "unless this directory belongs to a member of a cluster, delete that file".into()
+        "unless this directory belongs to a member of a cluster, delete that file and its copy".into()
     } else {
         format!(
             "restore a backup, or keep what is intact with `skink restore {} --data NEW --accept-data-loss`",

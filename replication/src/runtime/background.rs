@@ -360,6 +360,9 @@ impl Worker {
                         false => self.checkpoint_time = Some(info.duration),
                     }
                 }
+                if info.new_bytes > 0 {
+                    self.space.end_backoff(Instant::now());
+                }
                 let statistics = &self.shared.statistics;
                 statistics.last_checkpoint_seconds.store(info.duration.as_secs(), Ordering::Relaxed);
                 statistics.commands_at_checkpoint.store(statistics.commands.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -442,6 +445,8 @@ impl Worker {
         self.has_more_work = self.tend()?;
         if engine.store().file_bytes() < file_bytes && engine.disk_space().is_short() {
             self.space.note_compaction(Instant::now());
+        } else if !self.has_more_work {
+            self.space.note_idle(Instant::now());
         }
         let wants_space = || engine.store().backup_backed_count() == 0 && engine.checkpoints().wants_space();
         if !self.common.wants_checkpoint.load(Ordering::Relaxed) && self.space.check(Instant::now(), wants_space) {
@@ -450,13 +455,7 @@ impl Worker {
         }
         // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep_read_keys())?;
-        // On a full disk, tombstones must not take the space that compaction needs.
-        if !(engine.store().orphan_count() > 0
-            && engine.disk_space().is_disk_full()
-            && (self.has_more_work || wants_space()))
-        {
-            allow_full(self.reaper.step(&self.shared))?;
-        }
+        allow_full(self.reaper.step(&self.shared))?;
         if self.has_more_work { Ok(()) } else { self.scrub() }
     }
 

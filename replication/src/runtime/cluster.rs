@@ -15,8 +15,8 @@ use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
 use super::watermark::WatermarkThread;
-use super::{Job, Notice, ReplicaOptions, Shared, health, resources};
-use crate::cluster::status::{Condition, PublishedStatus};
+use super::{Job, Notice, ReplicaOptions, Shared, health};
+use crate::cluster::status::PublishedStatus;
 use crate::constants::timeouts::{
     ELECTION_TICKS, FETCH_RETRY_TICKS, LEADER_PROBE_TICKS, PAXOS_RESEND_TICKS, STALL_THRESHOLD,
     STANDALONE_DISK_FULL_TIMEOUT, STOP_TIMEOUT, STOP_TIMEOUT_WITH_QUORUM, TICK, WAL_STALL_TICKS,
@@ -213,6 +213,9 @@ impl Runner {
         if self.shared.must_stop.load(Ordering::Acquire) {
             return Ok(());
         }
+        if self.node.record_decided()? {
+            self.cycle()?;
+        }
         self.node.seal_wal()?;
         let cut = self.node.last_cut();
         let waits = cut.is_none() && self.node.is_full();
@@ -301,6 +304,7 @@ impl Runner {
             self.poll_links();
             self.tick_roster();
             self.publish_reliability()?;
+            self.rebuild_if_stuck()?;
         }
         self.shared.clock.follow(self.node.time_source());
         Ok(())
@@ -549,9 +553,7 @@ impl Runner {
             statistics.is_serving.store(is_running && self.node.is_serving(), Ordering::Relaxed);
             statistics.is_ready.store(is_running && self.node.is_ready(), Ordering::Relaxed);
             let status = self.node.status();
-            let is_recovering =
-                matches!(self.node.own_status().condition, Condition::CatchingUp | Condition::Installing);
-            self.shared.admission.set_members(resources::presence(&status), !is_recovering);
+            self.shared.admission.set_members(status.presence(), !status.is_recovering());
             self.node.set_yields_for_space(self.shared.admission.is_yielding());
             *self.shared.cluster_status.lock() = PublishedStatus::now(status);
         }

@@ -5,6 +5,7 @@ use crate::cluster::status::Condition;
 use crate::constants::timeouts::SCRIPT_STUCK_TIMEOUT;
 use crate::node::Node;
 use crate::types::alarm::Alarm;
+use skink_engine::command::WriteKind;
 use skink_engine::env::Clock;
 
 /// Raises and clears the alarms that follow from the node's state, and reports all active alarms to the peers.
@@ -24,6 +25,7 @@ pub(super) fn check(shared: &Shared, node: &mut Node, has_corruption: &mut bool)
     shared.expiry_guard.check(shared.clock.system_ms(), alarms).ok();
     alarms.update(Alarm::ClockSkew, node.clock_skew());
     alarms.update(Alarm::SlowDisk, node.slow_disk());
+    alarms.update(Alarm::MemberUnreached, node.unreached_member());
     if **shared.repairs.lock() != *node.repairs() {
         *shared.repairs.lock() = node.repairs().clone().into();
     }
@@ -47,7 +49,7 @@ fn full_disk(shared: &Shared, node: &Node) -> Option<String> {
     if let Some(fault) = node.execution_blocked_by() {
         return Some(format!("accepted writes are waiting: {fault}"));
     }
-    match shared.engine.disk_space().check_disk_space(false) {
+    match shared.engine.disk_space().check_disk_space(WriteKind::Add) {
         Err(fault) if fault.is_transient() => Some(format!("writes are refused: {fault}")),
         _ => (node.own_status().condition == Condition::DiskFull)
             .then(|| "the disk is full: the log or an incoming checkpoint is waiting for space".to_string()),

@@ -23,9 +23,13 @@ const ASK_STEP: Duration = Duration::from_millis(100);
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 /// Interval between later log lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The wait after which the replica tries its own files again, because a read error may be transient. It doubles each
+/// time, up to the second value.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// Calls `start`. If it fails for a member that a rebuild can help, calls `on_waiting`, waits for the rebuild without a
-/// time limit, and calls `start` again.
+/// Calls `start`. If it fails for a member that a rebuild can help, calls `on_waiting`, waits for the rebuild, and
+/// calls `start` again. It also does so now and then while it waits. There is no time limit.
 pub(super) fn start_or_rebuild<T>(
     environment: &Environment,
     root: &Path,
@@ -34,6 +38,7 @@ pub(super) fn start_or_rebuild<T>(
     start: impl Fn() -> Result<T, Fault>,
 ) -> Result<T, Fault> {
     let Some(cluster) = &options.cluster else { return start() };
+    let mut retry_delay = FIRST_RETRY_DELAY;
     loop {
         let fault = match rebuild::check_not_due(environment, root).and_then(|()| start()) {
             Ok(started) => return Ok(started),
@@ -41,19 +46,27 @@ pub(super) fn start_or_rebuild<T>(
         };
         let rebuild = Rebuild::prepare(environment, root, cluster.own, fault)?;
         on_waiting();
-        wait_and_replace(environment, cluster, rebuild)?;
+        wait_and_replace(environment, cluster, rebuild, retry_delay)?;
+        retry_delay = MAX_RETRY_DELAY.min(2 * retry_delay);
     }
 }
 
-fn wait_and_replace(environment: &Environment, cluster: &ClusterOptions, mut rebuild: Rebuild) -> Result<(), Fault> {
+/// Returns once the data directory has been replaced, or after `limit` if that has not been possible.
+fn wait_and_replace(
+    environment: &Environment,
+    cluster: &ClusterOptions,
+    mut rebuild: Rebuild,
+    limit: Duration,
+) -> Result<(), Fault> {
     let (clock, fault) = (&environment.clock, rebuild.fault().without_advice());
-    tracing::error!(fault, "this replica may have lost votes, and will rebuild itself from its peers");
+    tracing::error!(fault, "this replica cannot use its files, and will rebuild itself from its peers");
     // It announces nothing: a peer with an empty directory must neither join through it nor found a cluster with it.
     let mut transport = Transport::bind(transport_options(environment, cluster)).map_err(transport_fault)?;
     transport.set_versions(WireVersions::between(rebuild.format().version, environment.supported_version));
     // For each peer, the time of the first question since its last answer.
     let mut asked: BTreeMap<ReplicaId, Duration> = BTreeMap::new();
     let (mut ask_due, mut log_due, mut events) = (Duration::ZERO, clock.elapsed() + FIRST_LOG_DELAY, Vec::new());
+    let deadline = clock.elapsed() + limit;
     loop {
         let now = clock.elapsed();
         if now >= ask_due {
@@ -77,7 +90,13 @@ fn wait_and_replace(environment: &Environment, cluster: &ClusterOptions, mut reb
             }
         }
         match rebuild.attempt()? {
-            Attempt::Replaced(copy) => {
+            Attempt::Replaced(None) => {
+                tracing::warn!(
+                    "rebuilding this replica; a quorum of its peers has the state, so its old files are removed"
+                );
+                return Ok(());
+            }
+            Attempt::Replaced(Some(copy)) => {
                 tracing::warn!(old_files = %copy.display(), "rebuilding this replica; its old files stay until it is ready");
                 return Ok(());
             }
@@ -90,6 +109,7 @@ fn wait_and_replace(environment: &Environment, cluster: &ClusterOptions, mut reb
                      restore --force-new-cluster` on the best survivor"
                 );
             }
+            Attempt::Postponed(_) if now >= deadline => return rebuild.postpone(),
             Attempt::Postponed(_) => {}
         }
     }
@@ -104,6 +124,12 @@ fn addresses(cluster: &ClusterOptions, rebuild: &Rebuild) -> BTreeMap<ReplicaId,
 }
 
 impl Runner {
+    /// Restarts for a rebuild if only this replica's old state keeps it from catching up.
+    pub(super) fn rebuild_if_stuck(&self) -> Result<(), Fault> {
+        let would_help = self.node.is_stuck_for_space() && self.shared.admission.could_hold_state();
+        if would_help { rebuild::request_for_space(&self.shared.engine) } else { Ok(()) }
+    }
+
     /// Tells peers that wait for a rebuild whether this replica is reliable. Once it is, its own rebuild is complete.
     pub(super) fn publish_reliability(&mut self) -> Result<(), Fault> {
         let Some(roster) = &mut self.roster else { return Ok(()) };

@@ -4,14 +4,10 @@
 //! seconds.
 
 use super::Shared;
-use crate::batch::admission::Presence;
-use crate::cluster::status::{ClusterStatus, Condition};
-use crate::paxos::ReplicaId;
 use crate::thread::spawn;
 use skink_engine::engine::DiskSpace;
 use skink_engine::env::memory;
 use skink_engine::error::Fault;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
@@ -80,18 +76,4 @@ impl Capacity {
         }
         self.bytes
     }
-}
-
-/// Returns how far each of the other members takes part.
-pub(super) fn presence(status: &ClusterStatus) -> BTreeMap<ReplicaId, Presence> {
-    let peers = status.replicas.iter().filter(|peer| peer.replica != status.own);
-    let presences = peers.map(|peer| {
-        let presence = match peer.condition {
-            Condition::Unreachable | Condition::Removed => Presence::Absent,
-            Condition::DiskFull | Condition::Installing => Presence::Connected,
-            _ => Presence::Serving,
-        };
-        (peer.replica, presence)
-    });
-    presences.collect()
 }

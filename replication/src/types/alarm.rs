@@ -51,11 +51,13 @@ pub enum Alarm {
     SlowDisk = 15,
     /// Another shard serves slots for which this cluster is active too.
     ShardOverlap = 16,
+    /// Minutes after its start, this replica has not reached a member that its peers reach.
+    MemberUnreached = 17,
 }
 
 impl Alarm {
     /// Every alarm.
-    pub const ALL: [Alarm; 17] = [
+    pub const ALL: [Alarm; 18] = [
         Alarm::Corruption,
         Alarm::Divergence,
         Alarm::DiskFull,
@@ -73,6 +75,7 @@ impl Alarm {
         Alarm::ClockSkew,
         Alarm::SlowDisk,
         Alarm::ShardOverlap,
+        Alarm::MemberUnreached,
     ];
 
     /// The name used in logs, metrics and `skink status`.
@@ -95,6 +98,7 @@ impl Alarm {
             Alarm::ClockSkew => "clock_skew",
             Alarm::SlowDisk => "slow_disk",
             Alarm::ShardOverlap => "shard_overlap",
+            Alarm::MemberUnreached => "member_unreached",
         }
     }
 
@@ -118,6 +122,7 @@ impl Alarm {
             Alarm::ClockSkew => "the system clock differs from the cluster time",
             Alarm::SlowDisk => "the disk is much slower than those of the other replicas, so one of them should lead",
             Alarm::ShardOverlap => "another shard serves slots for which this cluster is active too",
+            Alarm::MemberUnreached => "a member that other replicas reach has been unreachable since the start",
         }
     }
 
@@ -153,6 +158,7 @@ impl Alarm {
                 "stop the cluster whose data is wrong, such as one restored from before a split or one founded empty; if \
                  it is the other one, then send SIGHUP to this cluster's replicas"
             }
+            Alarm::MemberUnreached => "check the addresses, DNS and firewalls of both replicas before you stop another",
             Alarm::UsersInvalid => "correct the file; no restart is needed",
             Alarm::MajorityLost => {
                 "erase no other disk, and follow \"Lost majority\" in the disaster recovery guide \

@@ -89,11 +89,22 @@ pub enum Content {
         payload_len: u32,
         /// CRC-32 of those bytes.
         payload_crc: u32,
+        /// The most bytes of records that the commands write, as far as their origin knows (S6).
+        max_written: u64,
         /// The keys that the commands access.
         digests: Digests,
     },
     /// Every replica takes a checkpoint here.
     CheckpointMarker,
+}
+
+impl Content {
+    /// Replaces the default bound on the bytes that the commands write by that of their admission.
+    pub fn set_max_written(&mut self, bytes: u64) {
+        if let Content::Commands { max_written, .. } = self {
+            *max_written = bytes;
+        }
+    }
 }
 
 /// A batch's header.
@@ -120,6 +131,14 @@ impl Header {
     /// Returns the number of small batches that cost as much as this one, which is at least 1.
     pub(crate) fn weight(&self) -> usize {
         (self.cost() / BATCH_COST) as usize
+    }
+
+    /// Returns the most bytes of records that the batch writes.
+    pub(crate) fn max_written(&self) -> u64 {
+        match self.content {
+            Content::Commands { max_written, .. } => max_written,
+            Content::CheckpointMarker => 0,
+        }
     }
 
     /// Returns the length of the encoded payload in bytes, or 0 if there is none.
@@ -149,7 +168,7 @@ mod tests {
     fn million_updates_need_under_5_mb_of_headers() {
         let id = super::BatchId { proxy: 5 << 16, incarnation: 1 << 40, sequence: 1 << 30 };
         let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, Touch::Overwrite))));
-        let content = super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, digests };
+        let content = super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, max_written: 0, digests };
         let header = postcard::to_stdvec(&super::Header { id, time_ms: 1 << 41, content }).unwrap();
         assert!(20_000 * header.len() < 5_000_000, "{} bytes each", header.len());
     }

@@ -87,6 +87,11 @@ fn id(sequence: u64) -> BatchId {
 }
 
 fn header(sequence: u64) -> Arc<Header> {
-    let content = Content::Commands { payload_len: 100, payload_crc: 0, digests: Digests::Keys(KeyDigests::default()) };
+    let content = Content::Commands {
+        payload_len: 100,
+        payload_crc: 0,
+        max_written: 0,
+        digests: Digests::Keys(KeyDigests::default()),
+    };
     Arc::new(Header { id: id(sequence), time_ms: 0, content })
 }

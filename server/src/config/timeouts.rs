@@ -19,8 +19,6 @@ pub(crate) const THROTTLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const SCRIPT_CHECK_INTERVAL: Duration = Duration::from_millis(40);
 /// How often a write that waits for disk space or memory checks again. A large write takes longer to commit.
 pub(crate) const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// How long a step of `FLUSHDB` waits for disk space. Freeing some can take a compaction and a checkpoint.
-pub(crate) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that ends its input this soon after a request has not timed out. It may still read the reply.
 pub(crate) const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
 /// How long a search runs before other range reads have their turn. Each slice starts with a seek in every segment.

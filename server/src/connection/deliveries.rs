@@ -11,7 +11,7 @@ use crate::proxy::errors::report_fault;
 use crate::proxy::redelivery::{Deletion, Ledger, Returner, TakePermit};
 use crate::proxy::{Completion, Mailbox, Proxy};
 use skink_engine::command::family::delivery::{DROPPED, RETURNED};
-use skink_engine::command::{Command, Reply};
+use skink_engine::command::{Command, Reply, WriteKind};
 use skink_engine::key::Space;
 use skink_replication::batch::admission::Basis;
 use skink_replication::cluster::status::Incidents;
@@ -80,7 +80,7 @@ async fn delete_confirmed(context: &ThreadContext) {
     let ledger = &context.deliveries.ledger;
     loop {
         sleep(CONFIRMATION_INTERVAL).await;
-        if context.server.replica.admit(true).is_ok() {
+        if context.server.replica.admit(WriteKind::Remove).is_ok() {
             let deletions = ledger.borrow_mut().begin_deletions();
             let replies = execute(&context.proxy, deletions.iter().map(Deletion::command).collect()).await;
             for (deletion, reply) in deletions.into_iter().zip(replies) {
@@ -109,7 +109,7 @@ async fn end_quiet_periods(context: &ThreadContext) {
         if server.replica.stalled_for().max(waited) >= UNREADY_AFTER_STALL {
             deliveries.stalls.update(|count| count + 1);
         }
-        if refused_commands() != refused || server.replica.admit(false).is_err() {
+        if refused_commands() != refused || server.replica.admit(WriteKind::Add).is_err() {
             deliveries.refusals.update(|count| count + 1);
         }
         if let Some(has_passed) = has_passed {

@@ -185,7 +185,10 @@ fn probe(server: &ServerContext, what: &str, holds: bool) -> (StatusCode, String
     let reason = match (causes.into_iter().find(|alarm| active.contains(*alarm)), status.own()) {
         (Some(alarm), _) => alarm.summary().to_string(),
         (None, Some(own)) if own.condition != Condition::Serving || own.is_saving() => own.state(),
-        (None, _) => Condition::CatchingUp.to_string(),
+        (None, _) => match status.overdue.first() {
+            Some(member) => format!("{}, or waiting for contact with replica {member}", Condition::CatchingUp),
+            None => Condition::CatchingUp.to_string(),
+        },
     };
     (StatusCode::SERVICE_UNAVAILABLE, format!("not {what}: {reason}\n"))
 }

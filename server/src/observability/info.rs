@@ -21,7 +21,7 @@ use crate::resp::Frame;
 use crate::statement::ShowTopic;
 use crate::statement::show::{Installation, to_fields};
 use bytes::Bytes;
-use skink_engine::command::{Access, Command, Footprint, Pattern};
+use skink_engine::command::{Access, Command, Footprint, Pattern, WriteKind};
 use skink_engine::engine::Store;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Space;
@@ -141,7 +141,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("aof_last_write_status", if replica.is_stalled() { "err" } else { "ok" }.to_string()),
                 ("last_checkpoint_instance", replica.last_checkpoint().to_string()),
                 ("instance", count(&statistics.instance)),
-                ("writes_refused_for_disk_space", u8::from(replica.admit(false).is_err()).to_string()),
+                ("writes_refused_for_disk_space", u8::from(replica.admit(WriteKind::Add).is_err()).to_string()),
                 ("writes_wait_for_disk_space", u8::from(replica.is_stalled()).to_string()),
             ],
         ),

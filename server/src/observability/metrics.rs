@@ -10,6 +10,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
+use skink_engine::command::WriteKind;
 use skink_engine::key::Space;
 use skink_replication::cluster::status::{Condition, Role};
 use skink_replication::repair_log::RepairKind;
@@ -238,7 +239,7 @@ fn state(page: &mut Page, server: &ServerContext) -> fmt::Result {
     page.gauge("skink_segments", "Segments.", store.segment_count())?;
     page.gauge("skink_segments_installed", "Segments installed since the start.", store.installed_count())?;
     page.gauge("skink_segments_in_backup", "Segments that are still read from a backup.", store.backup_backed_count())?;
-    let refuses = u32::from(server.replica.admit(false).is_err());
+    let refuses = u32::from(server.replica.admit(WriteKind::Add).is_err());
     page.gauge("skink_writes_refused_for_disk_space", "1 while writes are refused for lack of disk space.", refuses)?;
     let waits = u32::from(server.replica.is_stalled());
     page.gauge("skink_writes_wait_for_disk_space", "1 while accepted commands wait for disk space.", waits)?;

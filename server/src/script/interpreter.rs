@@ -11,7 +11,7 @@ use crate::redis::{ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{Access, Command, DatabaseCommand, Flush, Reply, Transaction};
+use skink_engine::command::{Access, Command, DatabaseCommand, Flush, Reply, Transaction, WriteKind};
 use skink_engine::engine::Draft;
 use skink_engine::env::memory::{self, Purpose};
 use skink_engine::key::Space;
@@ -261,7 +261,8 @@ impl CallRun<'_> {
         Ok(())
     }
 
-    /// Returns a compiled script, or the error reply. A new one is stored unless the disk is full.
+    /// Returns a compiled script, or the error reply. A new one is stored unless even the workers of job queues have
+    /// run out of disk space: client libraries send a source only once.
     fn find(&mut self, name: &ScriptName) -> Result<Result<Script, String>, Abort> {
         match name {
             ScriptName::Source(source) => {
@@ -287,7 +288,7 @@ impl CallRun<'_> {
     }
 
     fn has_headroom(&self) -> Result<bool, Abort> {
-        Ok(self.execution.environment.server()?.replica.admission().has_headroom())
+        Ok(self.execution.environment.server()?.replica.admission().has_headroom(WriteKind::Consume))
     }
 
     fn compile(&mut self, source: &[u8]) -> Result<(Sha, Script), String> {

@@ -4,6 +4,7 @@ mod disk;
 mod generator;
 mod large_reads;
 mod limited_memory;
+mod reclaiming;
 
 use skink_tests::cluster::{REPLICAS, wait_until};
 use skink_tests::wire::pipeline;

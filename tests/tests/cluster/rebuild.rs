@@ -69,6 +69,30 @@ fn member_that_lost_its_wal_end_waits_for_the_peer_that_has_it() {
     cluster.finish();
 }
 
+/// Neither can rebuild itself, because each needs the other for a quorum.
+#[test]
+fn members_that_wait_for_a_rebuild_notice_that_their_files_are_readable_again() {
+    let _watchdog = Watchdog::minutes(5, "members_that_wait_for_a_rebuild_notice_that_their_files_are_readable_again");
+    let mut cluster = Cluster::start(SMALL);
+    set(&cluster, 1, "value");
+    REPLICAS.into_iter().for_each(|replica| cluster.kill9(replica));
+    let labels = [2, 3].map(|replica| {
+        let path = cluster.server(replica).data().join("LABEL");
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, &intact[..10]).unwrap();
+        cluster.server_mut(replica).restart_without_waiting();
+        (path, intact)
+    });
+    cluster.restart(1);
+    [2, 3].into_iter().for_each(|replica| wait_for_log(&cluster, replica, "cannot rebuild itself yet", 1));
+    labels.iter().for_each(|(path, intact)| fs::write(path, intact).unwrap());
+    for replica in REPLICAS {
+        wait_until_back(&cluster, replica);
+        assert_value(cluster.server(replica), "value");
+    }
+    cluster.finish();
+}
+
 #[test]
 #[ignore = "slow: rebuilds a replica for each kind of damage"]
 fn members_rebuild_themselves_under_load() {

@@ -120,15 +120,23 @@ impl World {
             process.watermark.advance()?;
         }
         let engine = &process.engine;
+        let is_small = self.plan.disk_size.is_some();
+        if is_small {
+            // Progress depends on these steps, so they are as frequent as in the real server.
+            (0..engine.store().segment_count()).try_for_each(|segment| engine.store().install_segment(segment))?;
+            while engine.maintenance().remove_obsolete_file()? {}
+            process.wants_space |= chance < 25 && engine.checkpoints().wants_space();
+        }
         if engine.maintenance().maintain(&|_| ())? {
             return Ok(());
         }
         match chance {
+            0..20 if is_small && engine.disk_space().check_disk_space_for_log_file().is_err() => {}
             0..20 => engine.log_files().prepare(process.node.next_wal_file())?,
             20..25 => engine.checkpoints().images().refresh_images(0)?,
             25..28 => while engine.maintenance().remove_obsolete_file()? {},
             28..31 => engine.maintenance().scrub(chance as usize % engine.store().segment_count())?,
-            31 => process.wants_space = true,
+            31 if !is_small => process.wants_space = true,
             _ => {}
         }
         if engine.store().expiring_count() > 0 {

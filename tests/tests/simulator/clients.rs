@@ -9,7 +9,7 @@ use crate::operations::{Request, mostly_overwriting, outcome_of, random_request,
 use crate::plan::{MS, Plan};
 use crate::process::{PROXIES, QUEUE_PROXY};
 use crate::world::{Next, Told, World};
-use skink_engine::command::{CommandError, Reply};
+use skink_engine::command::{CommandError, Reply, WriteKind};
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
 use skink_replication::node::ReadView;
 use std::collections::BTreeMap;
@@ -116,7 +116,7 @@ impl World {
         if self.clients.have_stopped || client.waits_for.is_some() {
             return Ok(());
         }
-        let (at, proxy) = (if self.plan.has_lasting_faults { number } else { client.home }, client.proxy);
+        let at = if self.plan.has_lasting_faults { number } else { client.home };
         if self.machines[at].process.is_none() {
             self.goes_elsewhere(number);
             return Ok(());
@@ -124,6 +124,7 @@ impl World {
         let operation = self.clients.next_operation();
         let choose = match (self.plan.overwrites, self.plan.flushes) {
             _ if self.plan.upgrades && self.has_faults && operation % 64 == 7 => crate::upgrade::new_command,
+            _ if self.plan.disk_size.is_some() => crate::small_disks::request,
             _ if self.plan.collections && self.random.workload.percent(75) => crate::collections::request,
             (true, _) => mostly_overwriting,
             (_, true) => with_flushes,
@@ -132,6 +133,16 @@ impl World {
         let request = choose(&mut self.random.workload, self.reference.model(), operation);
         // A stale leader's own clients soon wait for a write, so half of all clients send their reads there.
         let at = self.stale_leader().filter(|_| number.is_multiple_of(2) && request.read().is_some()).unwrap_or(at);
+        if self.admit(at, operation, &request).is_err() {
+            self.goes_elsewhere(number);
+            return Ok(());
+        }
+        self.client_sends(number, at, operation, request)
+    }
+
+    /// Sends a client's request, which has been admitted, to a replica.
+    pub fn client_sends(&mut self, number: usize, at: usize, operation: u64, request: Request) -> Result<(), String> {
+        let proxy = self.clients.proxy_of(number);
         let invoked = self.history.stamp();
         self.note(|| format!("client {number} asks {at} as {operation}: {:?}", request.tracked));
         self.queue(at, proxy, operation, &request);
@@ -181,12 +192,15 @@ impl World {
                 return;
             }
             let count = most.min(queue.writes.len());
-            let operations: Vec<_> = queue.writes.drain(..count).collect();
+            let mut operations: Vec<_> = queue.writes.drain(..count).collect();
             queue.in_flight += 1;
+            let reservation = process.admission.as_mut().and_then(|it| it.take_for_batch(&mut operations));
+            let max_written = reservation.as_ref().map(|reservation| reservation.max_written());
             let numbers: Vec<u64> = operations.iter().map(|(operation, _)| *operation).collect();
-            let only_deletes =
-                |operation: &u64| self.clients.operations.get(operation).is_some_and(|it| it.request.only_deletes());
-            let has_capacity = process.engine.disk_space().check_disk_space(numbers.iter().all(only_deletes)).is_ok();
+            let kind_of = |operation| self.clients.operations.get(operation).map(|it| it.request.write_kind());
+            let kind = numbers.iter().map(|it| kind_of(it).unwrap_or(WriteKind::Add)).max().unwrap_or_default();
+            let has_capacity =
+                process.admission.is_some() || process.engine.disk_space().check_disk_space(kind).is_ok();
             let number = self.batches.add(at, life, proxy, operations);
             self.checkers.heard.handed_in.insert(number, self.history.stamp());
             for operation in numbers {
@@ -197,7 +211,10 @@ impl World {
                 }
             }
             let (teller, bug) = (self.teller.clone(), self.plan.bug);
-            let reply = Box::new(move |mut outcome: BatchOutcome| {
+            let reply: Box<dyn FnOnce(BatchOutcome) + Send> = Box::new(move |mut outcome: BatchOutcome| {
+                if let Some(reservation) = reservation {
+                    reservation.end(&outcome);
+                }
                 match (bug, &mut outcome) {
                     (Some(InjectedBug::RepliesAreReversed), Ok(replies)) => replies.reverse(),
                     (Some(InjectedBug::UncertainIsRefused), Err(error)) => *error = error.clone().for_read().into(),
@@ -216,7 +233,10 @@ impl World {
             let commands = self.batches.commands(number).unwrap_or_default().to_vec();
             let Some(process) = &mut self.machines[at].process else { return };
             let engine = &process.engine;
-            let (content, payload) = process.encoder.encode(&commands, |key| engine.store().hash(key));
+            let (mut content, payload) = process.encoder.encode(&commands, |key| engine.store().hash(key));
+            if let Some(max_written) = max_written {
+                content.set_max_written(max_written);
+            }
             let batch = LocalBatch { proxy: u32::from(proxy), commands, content, payload };
             let again = (bug == Some(InjectedBug::BatchesGetTwoIds)).then(|| LocalBatch {
                 commands: batch.commands.clone(),

@@ -41,7 +41,8 @@ impl World {
             return Ok(());
         }
         let machine = &self.machines[at];
-        if machine.votes == Votes::Damaged && matches!(fault, Fault::Corrupt { .. }) {
+        let is_stuck = machine.process.is_none() && matches!(fault, Fault::Full { action: "catching up in", .. });
+        if machine.votes == Votes::Damaged && fault.is_lost_data() || is_stuck {
             return self.rebuild_after(at, fault);
         }
         let is_injected = match fault {
@@ -116,6 +117,7 @@ impl World {
             || self.plan.damages_votes
             || self.needs_all_three()
             || self.plan.damages_segments
+            || self.plan.disk_size.is_some()
         {
             return false;
         }
@@ -237,7 +239,7 @@ impl World {
                 self.plan_in(delay, Next::Start(a));
             }
             75..81 => self.disk_fails_soon(a),
-            81..86 => self.fill_disk(a, long),
+            81..86 if self.plan.disk_size.is_none() => self.fill_disk(a, long),
             86..92 => {
                 let ahead = self.random.damage.between(0, 20_000) as i64 - 10_000;
                 // Only a majority of the clocks moves the log's time.

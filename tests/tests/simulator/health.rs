@@ -114,6 +114,11 @@ impl World {
         if pace < MIN_PACE {
             return Err(format!("STUCK: only {pace} operations or script calls per second without faults"));
         }
+        self.finish()
+    }
+
+    /// Stops the clients, waits until the replicas have converged, and runs the final checks.
+    pub fn finish(&mut self) -> Result<(), String> {
         self.clients.have_stopped = true;
         for _ in 0..LAST_TICKS + self.ticks_of_a_stingy_replay() {
             if self.is_at_rest() {

@@ -8,6 +8,7 @@ use crate::injected_bugs::{InjectedBug, UnsyncedDisk};
 use crate::plan::{MAX_FILE_LEN, Plan, replica};
 use crate::process::Process;
 use crate::rebuilds::{Rebuilds, Votes};
+use crate::small_disks::AdmissionState;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::sim::SimDisk;
@@ -23,7 +24,8 @@ use skink_replication::parallelizer::driver::OnEngine;
 use skink_replication::parallelizer::driver::simulated::Simulated;
 use skink_replication::paxos::Configuration;
 use std::cell::Cell;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -89,14 +91,18 @@ pub struct Machine {
     pub has_forgotten: bool,
     pub votes: Votes,
     pub rebuilds: Rebuilds,
+    /// The contents of its files at an earlier time, for [lost and misdirected writes](crate::disk_errors).
+    pub earlier_files: BTreeMap<PathBuf, Vec<u8>>,
 }
 
 impl Machine {
     pub fn new(index: usize, plan: &Plan, clock: WallClock) -> Machine {
         let seed = plan.seed.wrapping_mul(31).wrapping_add(index as u64);
+        let disk = SimDisk::new(seed, MAX_FILE_LEN);
+        disk.set_size(plan.disk_size.unwrap_or(u64::MAX));
         Machine {
             index,
-            disk: SimDisk::new(seed, MAX_FILE_LEN),
+            disk,
             clock,
             write_delay: 0,
             random: Arc::new(AtomicU64::new(seed << 8)),
@@ -119,6 +125,7 @@ impl Machine {
             has_forgotten: false,
             votes: Votes::Intact,
             rebuilds: Rebuilds::default(),
+            earlier_files: BTreeMap::new(),
         }
     }
 
@@ -164,7 +171,7 @@ impl Machine {
         let is_intact = !self.has_forgotten && self.votes != Votes::Damaged;
         // Scan the WAL itself, even if the engine started from its sidecar index.
         let scan = match wal::scan(engine.log_files(), opened.manifest.log_position, false) {
-            Err(Fault::Corrupt { .. }) if !is_intact => None,
+            Err(fault) if fault.is_lost_data() && !is_intact => None,
             scan => Some(scan?),
         };
         if let Some(scan) = scan.as_ref().filter(|_| is_intact) {
@@ -201,7 +208,9 @@ impl Machine {
         }
         self.life += 1;
         self.verified = self.log.floor();
-        self.process = Some(Process::new(engine, node, Deliveries::new(self.index, self.life)));
+        let admission = plan.disk_size.map(|size| AdmissionState::new(&engine, size));
+        self.process =
+            Some(Process { admission, ..Process::new(engine, node, Deliveries::new(self.index, self.life)) });
         Ok(())
     }
 
@@ -238,7 +247,7 @@ impl Machine {
 
     /// Updates the checkers' view after a possible fast-forward to a snapshot index.
     pub fn fast_forwarded(&mut self, engine: &Engine) -> Result<(), Fault> {
-        let catalog = Catalog::open(engine.environment(), &engine.directory().catalog())?;
+        let catalog = Catalog::read_only(engine.environment(), &engine.directory().catalog())?;
         if let Ok(Some((fast_forward, _))) = FastForward::load(&catalog, self.log.checkpoint) {
             self.log.fast_forwarded = fast_forward.instance;
             self.log.fast_forward_promise =

@@ -7,7 +7,7 @@ use crate::random_commands::RandomCommands;
 use bytes::Bytes;
 use skink_engine::command::{
     Command, CommandError, DatabaseCommand, KeyspaceCommand, MAX_KEY_LEN, Precondition, Put, PutMode, Range,
-    RangeQuery, Reply, StringCommand, Transaction,
+    RangeQuery, Reply, StringCommand, Transaction, WriteKind,
 };
 use skink_engine::key::Space;
 use skink_engine::position::Revision;
@@ -37,8 +37,9 @@ impl Request {
         }
     }
 
-    pub fn only_deletes(&self) -> bool {
-        self.commands.iter().all(|local| local.command.only_deletes())
+    /// Returns the kind of its write that needs most disk space.
+    pub fn write_kind(&self) -> WriteKind {
+        self.commands.iter().map(|local| local.command.write_kind()).max().unwrap_or_default()
     }
 }
 

@@ -45,6 +45,8 @@ pub struct Plan {
     pub damages_segments: bool,
     /// Whether WALs, manifests and labels are damaged, so that members rebuild themselves. No disk is lost then.
     pub damages_votes: bool,
+    /// The size of each disk in bytes, if this is a run of [`crate::small_disks`].
+    pub disk_size: Option<u64>,
     /// Whether the leader is partitioned once, while clients keep reading from it.
     pub isolates_leader: bool,
     /// Whether this is a run of [`crate::lasting_faults`].
@@ -117,6 +119,7 @@ impl Plan {
             loses_syncs,
             damages_segments: false,
             damages_votes: false,
+            disk_size: None,
             isolates_leader: seed % 3 == 1 && members > 1,
             has_lasting_faults: false,
             has_slow_donors: false,

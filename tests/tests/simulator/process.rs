@@ -1,6 +1,7 @@
 //! A simulated process: its node, its engine, and the state of the threads around them.
 
 use crate::deliveries::Deliveries;
+use crate::small_disks::AdmissionState;
 use bytes::Bytes;
 use skink_engine::command::{Command, Notifications, ShardChange};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
@@ -98,6 +99,8 @@ pub struct Process {
     pub proxies: Vec<Proxy>,
     pub deliveries: Deliveries,
     pub encoder: BatchEncoder,
+    /// Only runs with small disks admit writes by their size.
+    pub admission: Option<AdmissionState>,
     pub jobs: VecDeque<Job>,
     /// The cursor for the next scan for expired keys.
     pub sweep_cursor: ExpiryCursor,
@@ -141,6 +144,7 @@ impl Process {
             proxies: (0..QUEUE_PROXY).map(|_| Proxy::default()).collect(),
             deliveries,
             encoder: BatchEncoder::default(),
+            admission: None,
             jobs: VecDeque::new(),
             sweep_cursor: ExpiryCursor::default(),
             orphan_cursor: OrphanCursor::default(),

@@ -2,6 +2,7 @@
 //! the replica. Only one member is damaged at a time, but the others may be down, and it may be damaged again.
 
 use crate::campaign::{number, run_plan};
+use crate::disk_errors::DiskError;
 use crate::disk_log::DiskLog;
 use crate::faults::End;
 use crate::machine::{Machine, root};
@@ -62,6 +63,17 @@ fn founding(plan: &Plan) -> Founding {
     Founding { cluster: 1, seed: plan.seed, segments, max_value_len: MAX_VALUE_LEN, disks, version, slots: None }
 }
 
+/// Copies a fault that leads to a repair: corruption, a read error, or a lack of space.
+pub fn copy_of(fault: &Fault) -> Fault {
+    match fault {
+        Fault::Corrupt { path, offset, what } => Fault::corrupt(path, *offset, what),
+        Fault::Io { action, path, source, .. } | Fault::Full { action, path, source } => {
+            Fault::io(action, path)(source.raw_os_error().map_or(source.kind().into(), io::Error::from_raw_os_error))
+        }
+        _ => unreachable!("{fault}"),
+    }
+}
+
 impl Machine {
     /// Writes the label that a server would have. Other runs do without one.
     fn write_label(&self, plan: &Plan) -> Result<(), Fault> {
@@ -75,6 +87,11 @@ impl Machine {
             log_file_len: None,
         };
         label::write(&self.environment(plan), root(), &label.encode())
+    }
+
+    /// Writes the label unless there is one.
+    pub fn ensure_label(&self, plan: &Plan) -> Result<(), Fault> {
+        if self.disk.metadata(&label::path_in(root())).is_ok() { Ok(()) } else { self.write_label(plan) }
     }
 
     /// Does what a server does before it opens its directory, and takes over the identity that a rebuild has given it.
@@ -116,6 +133,9 @@ impl World {
         }
         let pause = self.random.damage.between(100 * MS, 500 * MS);
         self.plan_in(pause, Next::ChooseDamage);
+        if self.random.damage.percent(50) {
+            self.machines.iter_mut().for_each(Machine::remember_files);
+        }
         let any = self.random.damage.below(self.machines.len() as u64) as usize;
         let at = self.machines.iter().position(|machine| machine.votes != Votes::Intact).unwrap_or(any);
         let is_allowed = self.machines[at].votes != Votes::Rebuilding || self.random.damage.percent(30);
@@ -138,7 +158,7 @@ impl World {
     }
 
     pub fn damage(&mut self, at: usize) -> Result<(), String> {
-        let (kind, random) = (self.random.damage.below(12), self.random.damage.below(1 << 32));
+        let (kind, random) = (self.random.damage.below(18), self.random.damage.below(1 << 32));
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(()) };
         // The loss of writes above the watermark cannot be detected.
@@ -155,7 +175,7 @@ impl World {
         let Fault::Corrupt { path, offset, .. } = damaged(engine.log_files(), position, "") else { unreachable!() };
         drop(engine);
         machine.rebuilds.damages += 1;
-        if !(3..9).contains(&kind) || self.random.damage.percent(50) {
+        if !matches!(kind, 3..9 | 12..16) || self.random.damage.percent(50) {
             self.crash_for_a_while(at)?;
         }
         let disk = &self.machines[at].disk;
@@ -170,6 +190,8 @@ impl World {
         };
         let remove = |path: &Path| disk.remove_file(path).and_then(|()| disk.sync_folder(path.parent().unwrap()));
         let mut manifests = below("checkpoints").filter(|path| path.ends_with("MANIFEST"));
+        let error = DiskError::any(&mut self.random.damage);
+        let mut inject = |path: &Path, offset| self.machines[at].inject(error, path, offset, &mut self.random.damage);
         let done: io::Result<()> = match kind {
             0..3 => zero(u64::MAX),
             3 => zero(BLOCK as u64),
@@ -179,27 +201,29 @@ impl World {
             8 => remove(&path),
             9 => manifests.try_for_each(|manifest| disk.flip_bit(&manifest, 20, 3)),
             10 => manifests.next_back().map_or(Ok(()), |manifest| remove(&manifest)),
-            _ => disk.flip_bit(&label::path_in(root()), 20, 3),
+            11 => disk.flip_bit(&label::path_in(root()), 20, 3),
+            12..16 => inject(&path, offset),
+            16 => manifests.next_back().map_or(Ok(()), |manifest| inject(&manifest, 0)),
+            _ => inject(&label::path_in(root()), 0),
         };
         // As after a power cut.
         if self.machines[at].process.is_none() && random >> 8 & 1 == 0 {
             below("outline").for_each(|path| remove(&path).unwrap());
         }
-        self.note(|| format!("damage {kind} of {at}, at {offset} of {}: {done:?}", path.display()));
+        self.note(|| format!("damage {kind} ({error:?}) of {at}, at {offset} of {}: {done:?}", path.display()));
         Ok(())
     }
 
-    /// Handles corruption that has stopped a damaged member, or kept it from starting.
+    /// Handles a fault that has stopped a member, or kept it from starting, and whose remedy is a rebuild.
     pub fn rebuild_after(&mut self, at: usize, fault: &Fault) -> Result<(), String> {
-        let Fault::Corrupt { path, offset, what } = fault else { unreachable!() };
-        let fault = Fault::corrupt(path, *offset, what);
+        let fault = copy_of(fault);
         let machine = &mut self.machines[at];
         if let Some(process) = &machine.process {
             let fault = rebuild::after_fault(&process.engine, process.node.configuration(), fault);
             let is_disk_bad = machine.is_faulty || machine.full_until > self.now;
             return match fault {
-                Fault::Corrupt { .. } if is_disk_bad => self.crash_for_a_while(at),
-                Fault::Corrupt { .. } => Err(format!("FAULT of {at}, which does not start again: {fault}")),
+                fault if fault.is_lost_data() && is_disk_bad => self.crash_for_a_while(at),
+                fault if fault.is_lost_data() => Err(format!("FAULT of {at}, which does not start again: {fault}")),
                 fault => self.failed(at, &fault),
             };
         }
@@ -208,12 +232,13 @@ impl World {
             machine.is_faulty = true;
             machine.disk.set_faults(Faults { changes_until_power_cut, ..Faults::default() });
         }
-        let attempt = self.attempt_rebuild(at, fault);
+        let gives_up = self.random.damage.percent(5);
+        let attempt = self.attempt_rebuild(at, fault, gives_up);
         self.note(|| format!("{at} attempts its rebuild: {attempt:?}"));
         match attempt {
             Ok(Attempt::Replaced(_)) => {}
             Ok(Attempt::Postponed(_)) => self.machines[at].rebuilds.postponed += 1,
-            Err(fault @ Fault::Corrupt { .. }) => return Err(format!("FAULT of {at}, which is not rebuilt: {fault}")),
+            Err(fault) if fault.is_lost_data() => return Err(format!("FAULT of {at}, which is not rebuilt: {fault}")),
             Err(fault) => {
                 self.machines[at].rebuilds.interrupted += 1;
                 return self.failed(at, &fault);
@@ -225,7 +250,8 @@ impl World {
         Ok(())
     }
 
-    fn attempt_rebuild(&self, at: usize, fault: Fault) -> Result<Attempt, Fault> {
+    /// If the attempt is postponed and `gives_up` is set, the next start tries the replica's own files again.
+    fn attempt_rebuild(&self, at: usize, fault: Fault, gives_up: bool) -> Result<Attempt, Fault> {
         let environment = self.machines[at].environment(&self.plan);
         let mut rebuild = Rebuild::prepare(&environment, root(), replica(at), fault)?;
         for peer in self.machines.iter().filter(|peer| self.network.is_passable(at, peer.index, self.now)) {
@@ -244,7 +270,11 @@ impl World {
             let (is_reliable, asked) = (process.node.is_reliable(), environment.clock.elapsed());
             rebuild.heard(replica(peer.index), Report { announcement, is_reliable, asked });
         }
-        rebuild.attempt()
+        let attempt = rebuild.attempt()?;
+        if gives_up && matches!(attempt, Attempt::Postponed(_)) {
+            rebuild.postpone()?;
+        }
+        Ok(attempt)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::checkers::scripts::{Observation, TAG};
 use crate::disk_log::Slot;
 use crate::plan::{FIRST_VERSION, MAX_VALUE_LEN, Plan};
 use bytes::Bytes;
-use skink_engine::command::{self, Access, Action, Command, Footprint, Reply};
+use skink_engine::command::{self, Access, Action, Command, CommandError, Footprint, Reply};
 use skink_engine::command::{Apply, Context, Effect, Message, Settings, Transaction};
 use skink_engine::key::{KeyBuf, Space, ValueType};
 use skink_engine::position::{Instance, Revision};
@@ -53,7 +53,8 @@ pub struct Reference {
     /// All settings, each with the first instance after which the state has them.
     settings: Vec<(Instance, Settings)>,
     model: Model,
-    /// If there are keyspace notifications, the state on which sequential execution gives the expected events.
+    /// The state on which sequential execution gives what the model cannot: keyspace notifications, and whether a
+    /// command's records exceed its reservation. Only runs that have either keep it.
     mirror: Option<MapState>,
     time_ms: u64,
     once: Once,
@@ -68,6 +69,8 @@ pub struct Reference {
     runs: BTreeMap<usize, Vec<Command>>,
     /// The number of calls that have logged their records.
     large_calls: u64,
+    /// The number of commands that have failed because they needed more than their reservation.
+    over_reservation: u64,
 }
 
 /// Returns a key's contribution to the state digest. `read` executes the command that shows a collection's contents.
@@ -104,7 +107,7 @@ impl Reference {
             configurations: vec![plan.configuration()],
             settings: vec![(Instance::ZERO, Settings::at(FIRST_VERSION))],
             model: Model::at(FIRST_VERSION),
-            mirror: plan.notifications.then(|| MapState::at(FIRST_VERSION)),
+            mirror: (plan.notifications || plan.disk_size.is_some()).then(|| MapState::at(FIRST_VERSION)),
             time_ms: 0,
             once: Once::default(),
             digests: Vec::new(),
@@ -114,6 +117,7 @@ impl Reference {
             messages: Vec::new(),
             runs: BTreeMap::new(),
             large_calls: 0,
+            over_reservation: 0,
         }
     }
 
@@ -194,6 +198,10 @@ impl Reference {
 
     pub fn large_calls(&self) -> u64 {
         self.large_calls
+    }
+
+    pub fn over_reservation(&self) -> u64 {
+        self.over_reservation
     }
 
     /// Remembers the writes of a script's run, in case the log has only its records.
@@ -307,17 +315,23 @@ impl Reference {
                 sum
             };
             let before = sum(&self.model);
+            let mirrored = self.mirror.as_mut().map(|mirror| {
+                let outcome = mirror.evaluate(command, context);
+                mirror.commit(command, outcome.effects, context);
+                (outcome.reply, outcome.messages)
+            });
             let step = self.steps.last_mut().unwrap();
             step.batch = number;
-            step.writes.extend((!command.is_read_only()).then(|| (command.clone(), revision)));
-            replies.push(self.model.execute(command, context));
+            if let Some((reply @ Reply::Failed(CommandError::OverReservation { .. }), _)) = &mirrored {
+                self.over_reservation += 1;
+                replies.push(reply.clone());
+            } else {
+                step.writes.extend((!command.is_read_only()).then(|| (command.clone(), revision)));
+                replies.push(self.model.execute(command, context));
+            }
             digest = digest.wrapping_sub(before).wrapping_add(sum(&self.model));
-            let messages = match &mut self.mirror {
-                Some(mirror) => {
-                    let outcome = mirror.evaluate(command, context);
-                    mirror.commit(command, outcome.effects, context);
-                    outcome.messages
-                }
+            let messages = match mirrored {
+                Some((_, messages)) => messages,
                 None => messages::published(command, &replies[at]).map(Message::Publish).collect(),
             };
             self.messages.extend(messages.into_iter().map(|message| (instance, message)));

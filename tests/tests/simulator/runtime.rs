@@ -54,6 +54,11 @@ impl World {
         if self.plan.spares > 0 {
             self.plan_in(200 * MS, Next::Look { at, life });
         }
+        if self.plan.disk_size.is_some()
+            && let Err(fault) = self.machines[at].ensure_label(&self.plan)
+        {
+            return self.failed(at, &fault);
+        }
         self.after_start(at)
     }
 
@@ -108,6 +113,9 @@ impl World {
                 Ok(next) => next,
                 Err(fault) => return self.failed(at, &fault),
             };
+            if let Some(admission) = &process.admission {
+                admission.control.set_executed(process.node.settled());
+            }
             has_write |= step == Step::Begin && process.node.has_work();
             let checked = match step {
                 Step::AnswerDecided | Step::End => self.look_at_state(at)?,
@@ -179,6 +187,8 @@ impl World {
                     node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
                 }
                 Input::ChangeShard(change) => node.propose_cleanup(vec![Action::ChangeShard(change).into()], None),
+                Input::Sweep(_) | Input::Reap(_)
+                    if process.admission.as_ref().is_some_and(|it| !it.control.allows_cleanup()) => {}
                 Input::Sweep(keys) => node.sweep(keys),
                 Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {
@@ -201,6 +211,7 @@ impl World {
             }
         }
         self.hand_in(at);
+        self.report_resources(at)?;
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         if std::mem::take(&mut process.is_tick_due) {
             process.node.tick()?;
@@ -283,7 +294,11 @@ impl World {
             {
                 return Err(format!("O2: {at} reports that {peer} has lost durable state"));
             }
-            Output::Forgot { .. } | Output::Note(..) | Output::Resources(..) => {}
+            Output::Forgot { .. } | Output::Note(..) => {}
+            Output::Resources(peer, resources) => {
+                let admission = self.machines[at].process.as_ref().and_then(|process| process.admission.as_ref());
+                admission.inspect(|admission| admission.control.on_report(peer, resources));
+            }
             Output::Diverged { peer, instance } => {
                 return Err(format!("AGREEMENT: {at} finds that the log of {peer} differs at {instance}"));
             }

@@ -1,10 +1,12 @@
-//! Runs in which segment files and index images are corrupted, truncated and deleted, and nobody helps.
+//! Runs in which files are corrupted, truncated and deleted, or meet [other errors](crate::disk_errors), and nobody
+//! helps. The files are all those that a replica can repair without a [rebuild](crate::rebuilds).
 //!
 //! One replica at a time is damaged, beside all the usual faults and preferably during a hand-off, a repair or a
 //! checkpoint. Afterwards, all replicas are damaged at once, in different segments. No answer may ever be wrong, and
 //! the cluster must become healthy by itself.
 
 use crate::campaign::number;
+use crate::disk_errors::DiskError;
 use crate::plan::{MS, Plan};
 use crate::process::Process;
 use crate::world::{Next, World};
@@ -30,6 +32,8 @@ struct Seen {
     during_handoff: u64,
     during_repair: u64,
     during_checkpoint: u64,
+    /// Damage to `FORMAT`, the catalog, the watermark or an index of the WAL.
+    small_files: u64,
 }
 
 fn is_in_handoff(process: &Process) -> bool {
@@ -46,6 +50,7 @@ impl World {
             Fault::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
                 Fault::io("opening", path)(source.kind().into())
             }
+            Fault::Io { .. } if fault.is_lost_data() => crate::rebuilds::copy_of(fault),
             _ => return false,
         };
         match process.node.on_fatal(fault) {
@@ -69,7 +74,7 @@ impl World {
         let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return Ok(()) };
         // Most of a small file is the padding of its header.
         let first = if last > 4096 && self.random.damage.percent(90) { 4096 } else { 0 };
-        let (offset, kind) = (self.random.damage.between(first, last as u64), self.random.damage.below(10));
+        let (offset, kind) = (self.random.damage.between(first, last as u64), self.random.damage.below(18));
         self.machines[at].is_corrupt = true;
         self.note(|| format!("damage {kind} at {offset} of {} of {at}", path.display()));
         // An operation fails if the disk has lost power.
@@ -88,7 +93,19 @@ impl World {
                 let _ = disk.open(path, Open::ReadWrite).and_then(|file| file.truncate(offset).and(file.sync_data()));
                 self.plan_in(10 * MS, Next::Start(at));
             }
-            _ => {
+            10.. => {
+                let (machine, random) = (&self.machines[at], &mut self.random.damage);
+                let error = DiskError::any(random);
+                let overwritten = machine.overwritten_block(path, random).filter(|_| error == DiskError::LostWrite);
+                let _ = machine.inject(error, path, overwritten.unwrap_or(offset), random);
+                self.note(|| format!("{error:?}, at {overwritten:?}"));
+                if error == DiskError::ReadError && extensions.contains(&"seg") {
+                    self.end(at)?;
+                    let _ = self.machines[at].mark_unreadable(path);
+                    self.plan_in(10 * MS, Next::Start(at));
+                }
+            }
+            9 => {
                 for link in paths.iter().filter(|link| link.file_name() == path.file_name()) {
                     let _ = disk.remove_file(link).and_then(|()| disk.sync_folder(link.parent().unwrap()));
                 }
@@ -128,7 +145,10 @@ impl World {
         let members = self.machines.len();
         // The last incident of each disk is left for the next phase.
         let (mut victim, mut incidents) = (self.plan.seed as usize % members, vec![1; members]);
-        for _ in 0..self.plan.faulty_ms / 5 {
+        for step in 0..self.plan.faulty_ms / 5 {
+            if step % 40 == 0 {
+                self.machines[victim].remember_files();
+            }
             self.run_for(5)?;
             let process = self.machines[victim].process.as_ref();
             let is_repairing = process.is_some_and(|it| it.engine.checkpoints().is_damaged());
@@ -141,6 +161,12 @@ impl World {
                 seen.during_handoff += u64::from(is_receiving && !is_repairing);
                 seen.during_checkpoint += u64::from(is_saving);
                 self.damage_file(victim, "", &["seg", "idx"])?;
+            } else if self.random.damage.below(100) == 0 && self.machines[victim].process.is_some() {
+                // Only a start reads these files. It has also repaired whichever copy was damaged before.
+                seen.small_files += 1;
+                self.crash_for_a_while(victim)?;
+                let name = ["FORMAT", "facts", "watermark", ""][self.random.damage.below(4) as usize];
+                self.damage_file(victim, name, if name.is_empty() { &["out"] } else { &[""] })?;
             } else if self.random.damage.below(100) == 0 && self.scrub(victim) && self.have_saved_all() {
                 victim = (victim + 1) % members;
             }
@@ -204,9 +230,8 @@ fn clusters_repair_damaged_segments_by_themselves() {
         path.into_iter().for_each(|path| std::fs::write(path, world.trace.take().unwrap()).unwrap());
         result.unwrap_or_else(|what| panic!("{what}\nreproduce: SKINK_SIM_FIRST={} SKINK_SIM_COUNT=1", plan.seed));
         println!("seed {}: {seen:?}", plan.seed);
-        let is_covered =
-            ![seen.segment_repairs, seen.copied_parts, seen.during_handoff, seen.during_repair, seen.during_checkpoint]
-                .contains(&0);
+        let is_covered = ![seen.segment_repairs, seen.copied_parts, seen.small_files].contains(&0)
+            && ![seen.during_handoff, seen.during_repair, seen.during_checkpoint].contains(&0);
         if count.is_none() && runs >= 4 && is_covered {
             return;
         }

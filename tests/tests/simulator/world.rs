@@ -14,6 +14,7 @@ use crate::random::RandomStreams;
 use crate::reference::Reference;
 use crate::retirement;
 use crate::scripts::{self, Scripts};
+use crate::small_disks::SpaceEvents;
 use crate::trace_hash::TraceHash;
 use crate::upgrade::Upgrade;
 use bytes::Bytes;
@@ -129,6 +130,7 @@ pub struct World {
     /// Number of graceful shutdowns.
     pub stops: u64,
     pub upgrade: Upgrade,
+    pub space_events: SpaceEvents,
     pub trace: Option<String>,
     pub hash: TraceHash,
 }
@@ -168,6 +170,7 @@ impl World {
             copied_parts: 0,
             stops: 0,
             upgrade: Upgrade::default(),
+            space_events: SpaceEvents::default(),
             trace: None,
             hash: TraceHash::default(),
         };

@@ -4,13 +4,14 @@
 //!
 //! | offset | bytes | field |
 //! | --- | --- | --- |
-//! | 0 | 4 | CRC-32 of the rest of the record |
+//! | 0 | 4 | CRC-32 of the rest of the record, starting from that of the previous record or 0 |
 //! | 4 | 4 | length of the payload |
 //! | 8 | 8 | instance |
 //! | 16 | 8 | ordered time, in milliseconds since 1970 |
 //! | 24 | | payload, as in the WAL |
 //!
-//! Integers are little-endian. Instances that executed nothing (markers, barriers and duplicates) have no record.
+//! Integers are little-endian. Instances that executed nothing (markers, barriers and duplicates) have no record. The
+//! chain of checksums therefore has to show that no record is missing, or is from another place.
 
 use super::timeline::{Extent, Mark};
 use crate::directory::manifest::Manifest;
@@ -91,7 +92,7 @@ impl Span {
     /// Fails if the header is corrupt or of another version, if the file has the wrong length, or on an IO error.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Span, Fault> {
         let (path, file) = files::open(disk, path.to_path_buf())?;
-        let found = file.len().map_err(Fault::io("reading", &path))?;
+        let found = file.len().map_err(Fault::reading(&path))?;
         let mut bytes = [0; HEADER_LEN];
         read_at(file.as_ref(), &path, &mut bytes, 0)?;
         let (Header { cluster, extent, len, cluster_version }, padding) =
@@ -118,7 +119,7 @@ impl Span {
     pub fn read(&self, disk: &dyn Disk) -> Result<SpanReader<'_>, Fault> {
         let (_, file) = files::open(disk, self.path.clone())?;
         let (at, last) = (HEADER_LEN as u64, self.extent.from.instance);
-        Ok(SpanReader { span: self, file, buffer: Bytes::new(), at, record: at, last })
+        Ok(SpanReader { span: self, file, buffer: Bytes::new(), at, record: at, last, crc: 0 })
     }
 
     /// Verifies every record, and returns their number.
@@ -157,7 +158,7 @@ impl Span {
 fn read_at(file: &dyn DiskFile, path: &Path, bytes: &mut [u8], offset: u64) -> Result<(), Fault> {
     file.read_exact_at(bytes, offset).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => Fault::corrupt(path, file.len().unwrap_or(offset), "the file is truncated"),
-        _ => Fault::io("reading", path)(error),
+        _ => Fault::reading(path)(error),
     })
 }
 
@@ -171,6 +172,8 @@ pub struct SpanReader<'s> {
     /// The offset of the record that was read last.
     record: u64,
     last: Instance,
+    /// The checksum of that record.
+    crc: u32,
 }
 
 impl SpanReader<'_> {
@@ -188,7 +191,7 @@ impl SpanReader<'_> {
         let (crc, len) = (fields.get_u32_le(), fields.get_u32_le());
         let (instance, time_ms) = (Instance::new(fields.get_u64_le()), fields.get_u64_le());
         let payload = self.take(len as usize)?;
-        if crc != checksum(&head, &payload) {
+        if crc != checksum(std::mem::replace(&mut self.crc, crc), &head, &payload) {
             return Err(self.damaged("checksum mismatch in an archived batch"));
         }
         let instance = instance.filter(|instance| self.last < *instance && *instance <= self.span.extent.to.instance);
@@ -216,8 +219,8 @@ impl SpanReader<'_> {
     }
 }
 
-fn checksum(head: &[u8], payload: &[u8]) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
+fn checksum(previous: u32, head: &[u8], payload: &[u8]) -> u32 {
+    let mut crc = crc32fast::Hasher::new_with_initial(previous);
     crc.update(&head[4..]);
     crc.update(payload);
     crc.finalize()
@@ -231,6 +234,8 @@ pub(super) struct SpanWriter {
     written: u64,
     synced: u64,
     first_ms: Option<u64>,
+    /// The checksum of the last record.
+    crc: u32,
 }
 
 impl SpanWriter {
@@ -239,7 +244,7 @@ impl SpanWriter {
         files::remove_incrementally(disk, path)?;
         let file = disk.open(path, Open::CreateNew).map_err(Fault::io("creating", path))?;
         let (path, buffer) = (path.to_path_buf(), vec![0; HEADER_LEN]);
-        Ok(SpanWriter { path, file, buffer, written: 0, synced: 0, first_ms: None })
+        Ok(SpanWriter { path, file, buffer, written: 0, synced: 0, first_ms: None, crc: 0 })
     }
 
     /// Appends a batch, and returns whether the file grew.
@@ -249,8 +254,8 @@ impl SpanWriter {
         head[4..8].copy_from_slice(&len.to_le_bytes());
         head[8..16].copy_from_slice(&batch.instance.get().to_le_bytes());
         head[16..].copy_from_slice(&batch.time_ms.to_le_bytes());
-        let crc = checksum(&head, &batch.payload);
-        head[..4].copy_from_slice(&crc.to_le_bytes());
+        self.crc = checksum(self.crc, &head, &batch.payload);
+        head[..4].copy_from_slice(&self.crc.to_le_bytes());
         self.buffer.extend_from_slice(&head);
         self.buffer.extend_from_slice(&batch.payload);
         self.first_ms.get_or_insert(batch.time_ms);
@@ -294,6 +299,26 @@ impl SpanWriter {
 mod tests {
     use super::{ArchivedBatch, Disk, Instance, Mark, Path, SpanWriter};
     use crate::env::sim::SimDisk;
+
+    #[test]
+    fn record_from_another_span_is_corruption() {
+        let disk = SimDisk::new(1, 4096);
+        let mark = |number| Mark { instance: Instance::new(number).unwrap(), time_ms: 0, digest: None };
+        disk.create_folder(Path::new("/archive")).unwrap();
+        let write = |path: &str, instances: [u64; 2]| {
+            let mut writer = SpanWriter::create(&disk, Path::new(path)).unwrap();
+            for instance in instances.map(|number| mark(number).instance) {
+                writer.append(&ArchivedBatch { instance, time_ms: 0, payload: "ab".into() }).unwrap();
+            }
+            writer.finish(9, crate::version::ClusterVersion::NEWEST, mark(1), mark(5)).unwrap()
+        };
+        let (span, other) = (write("/archive/a", [2, 3]), write("/archive/b", [3, 4]));
+        let second = super::HEADER_LEN + super::HEAD_LEN + 2;
+        let misdirected = disk.read(&other.path, 4096).unwrap().split_off(second);
+        assert_eq!(span.verify(&disk).unwrap(), 2);
+        disk.open(&span.path, super::Open::ReadWrite).unwrap().write_all_at(&misdirected, second as u64).unwrap();
+        assert!(span.verify(&disk).unwrap_err().to_string().contains("checksum mismatch"));
+    }
 
     #[test]
     fn layout_is_as_documented() {

@@ -159,7 +159,7 @@ impl<'a> Fetch<'a> {
         let previous = self.previous.as_ref()?;
         let old = previous.manifest.segments.get(id.index())?;
         let path = previous.folder.join(Place::segment_name(id, cut.generation));
-        (old.generation == cut.generation && old.length > 0).then_some((path, *old))
+        ((old.generation, old.file) == (cut.generation, cut.file) && old.length > 0).then_some((path, *old))
     }
 
     fn segment<S: Source>(&mut self, id: SegmentId, cut: &SegmentCut, source: &mut S) -> Result<(), S::Error> {

@@ -142,18 +142,18 @@ impl<'p> Collections<'p> {
     /// Reads a record. No file stays open, because there may be more segments than file descriptors.
     fn read<T>(
         &self,
-        File { path, .. }: &File,
+        File { path, cut, .. }: &File,
         offset: u64,
         visit: impl FnOnce(Key<'_>, Stored<'_>) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         let file = self.place.environment.disk.open(path, Open::Read).map_err(Fault::io("opening", path))?;
         let load = |len| {
             let mut bytes = vec![0; len];
-            file.read_exact_at(&mut bytes, offset).map(|()| bytes).map_err(Fault::io("reading", path))
+            file.read_exact_at(&mut bytes, offset).map(|()| bytes).map_err(Fault::reading(path))
         };
         let (head, damaged) = (load(RECORD_HEAD_LEN)?, |what: &str| Fault::corrupt(path, offset, what));
         let bytes = load(Record::claimed_len(|_, len| head.get(..len), offset).map_err(damaged)? as usize)?;
-        let record = Record::read(|_, len| bytes.get(..len), offset).map_err(damaged)?;
+        let record = Record::read(|_, len| bytes.get(..len), cut.file, offset).map_err(damaged)?;
         visit(record.key, record.stored().and_then(|it| it.ok_or("file was changed while reading")).map_err(damaged)?)
     }
 }

@@ -3,11 +3,10 @@
 //! The estimate errs on the high side. It never refuses a write by itself: one that seems too large is evaluated first.
 //! It follows the growth of values through the parts of a transaction, and reports that growth for later estimates.
 
-use crate::command::family::delivery::DeliveryCommand;
 use crate::command::family::script_index::{INDEX_NAME, MAX_CLASS_LEN};
 use crate::command::sizes::{CHANGE_OVERHEAD, chunk_len, min_chunked_len};
 use crate::command::{
-    Access, Action, Command, Description, Keys, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Size, Usage,
+    Access, Action, Command, Description, Keys, MAX_EFFECTS, MAX_REPLY_LEN, MAX_WRITTEN_LEN, Size, Usage, WriteKind,
 };
 use crate::key::{Key, Space, record_len};
 use smallvec::SmallVec;
@@ -44,10 +43,22 @@ pub struct Demand {
     /// What it may take of either in a rare case, such as a trim that removes most of a collection. It is `u64::MAX` if
     /// there is no bound.
     pub worst_case: u64,
-    /// Whether it cannot grow the state, and so may use the disk's reserve.
-    pub only_deletes: bool,
-    /// Whether it is a pop that copies its element to a delivery record. Only compaction frees the space of that copy.
-    pub is_take: bool,
+    /// Which part of the disk's reserve it may use.
+    pub kind: WriteKind,
+    /// What follows if it finds larger values than the estimate has assumed.
+    pub excess: Excess,
+}
+
+/// What a write takes beyond its estimate if another write enlarges its keys first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excess {
+    /// Nothing: its size does not depend on the state.
+    #[default]
+    None,
+    /// Records that replace others, so compaction regains the space.
+    Rewrite,
+    /// Additional data.
+    Copy,
 }
 
 /// How writes that are not executed yet may have grown a key's value, in bytes.
@@ -162,6 +173,7 @@ struct Estimator<'a, 'c> {
     /// The most that one part holds while it is evaluated.
     scratch: u64,
     worst_case: u64,
+    excess: Excess,
 }
 
 impl Command {
@@ -184,7 +196,8 @@ impl Command {
             && !cost.returns_values
         {
             let disk = 2 * size + record_len(0, 0);
-            return Demand { disk, memory: size, worst_case: 0, only_deletes: !usage.may_grow(), is_take: false };
+            let kind = if usage.may_grow() { WriteKind::Add } else { WriteKind::Remove };
+            return Demand { disk, memory: size, worst_case: 0, kind, excess: Excess::None };
         }
         let estimator = Estimator {
             max_value_len: max_value_len as u64,
@@ -197,6 +210,7 @@ impl Command {
             reply: 0,
             scratch: 0,
             worst_case: 0,
+            excess: Excess::None,
         };
         estimator.estimate(self, size)
     }
@@ -214,8 +228,8 @@ impl<'c> Estimator<'_, 'c> {
             disk: size + self.written + self.rewritten_nodes + self.margin,
             memory: size + evaluation + nodes,
             worst_case: self.worst_case,
-            only_deletes: command.only_deletes(),
-            is_take: matches!(command.action, Action::Delivery(DeliveryCommand::Take { .. })),
+            kind: command.write_kind(),
+            excess: self.excess,
         }
     }
 
@@ -258,6 +272,7 @@ impl<'c> Estimator<'_, 'c> {
         // A script or another replica's client may enlarge the source before the copy is ordered.
         if destination.is_some() && description.usage.access() == Access::Read {
             self.margin += self.max_value_len;
+            self.excess = Excess::Copy;
         }
         match (&part.action, description.keys) {
             (_, Keys::Entries(entries)) => {
@@ -306,6 +321,9 @@ impl<'c> Estimator<'_, 'c> {
         }
         if !description.effect().may_grow() {
             return;
+        }
+        if cost.rewrites.is_some() {
+            self.excess = self.excess.max(Excess::Rewrite);
         }
         let padded = cost.rewrites.map(|len| len.min(self.max_value_len));
         let len = carried + padded.map_or(0, |padded| rewritten.max(padded));
@@ -381,6 +399,7 @@ impl<'c> Estimator<'_, 'c> {
 
     /// Adds the nodes that a change to a collection rewrites or deletes.
     fn add_change(&mut self, description: &Description<'_>, value: Value, entries: u64) {
+        self.excess = self.excess.max(Excess::Rewrite);
         let cost = description.cost;
         let leaves = if cost.is_scattered { cost.elements.max(1) } else { 1 };
         let shared = leaves.saturating_mul(entries).saturating_mul(value.longest_shared_record).min(value.len);
@@ -402,6 +421,7 @@ impl<'c> Estimator<'_, 'c> {
                 let longest = u64::from(name_len) * 3 / 2 + INDEXED_OVERHEAD;
                 let added = u64::from(entries).min(value.elements + in_flight) * longest;
                 self.rewritten_nodes += added;
+                self.excess = Excess::Copy;
                 return self.grow(key, Growth { added, longest, ..Growth::default() });
             }
             WorstCase::None | WorstCase::DeletesKeys | WorstCase::RewritesScripts | WorstCase::Unbounded => return,

@@ -11,6 +11,7 @@ use crate::command::{
     MAX_WRITTEN_LEN,
 };
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
+use crate::key::RECORD_HEAD_LEN;
 
 /// A resource of which a command or transaction may use only so much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,6 +194,12 @@ impl Budget {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns the bytes of the records that have been paid for, without their padding.
+    #[inline]
+    pub(super) fn records_len(&self) -> u64 {
+        self.spent(Limit::WrittenBytes) + self.spent(Limit::Effects) * RECORD_HEAD_LEN as u64
     }
 
     /// Returns the units of both kinds of work.

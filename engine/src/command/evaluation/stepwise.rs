@@ -11,11 +11,11 @@ use super::transaction::WORK_PER_CHANGE;
 use super::write_set::{Overlay, WriteSet};
 use super::{evaluate_part, evaluate_within};
 use crate::command::{
-    Action, Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Head, Limit, Message, OpenTrees, Outcome,
-    Reply, Stored, Transaction, Usage, View,
+    Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees, Outcome, Reply,
+    Transaction, View, WriteKind,
 };
 use crate::error::Fault;
-use crate::key::{Key, KeyBuf};
+use crate::key::{Key, KeyBuf, Space};
 use std::sync::Arc;
 
 /// The transactions of a draft keep their outcomes until their writes and replies add up to this many bytes.
@@ -49,7 +49,9 @@ pub(crate) struct Stepwise {
     budget: Budget,
     form: Form,
     peak_work: u64,
-    only_deletes: bool,
+    /// The last kind of the commands with effects, and whether any command has tried to consume elements.
+    kind: WriteKind,
+    consumes: bool,
     flush: Option<Flush>,
     /// Its messages, and the bytes that they take.
     messages: Vec<Message>,
@@ -67,7 +69,8 @@ impl Stepwise {
             budget: Budget::new(context.max_value_len),
             form: Form::Commands { commands: Vec::new(), results: Some(Results::default()) },
             peak_work: 0,
-            only_deletes: true,
+            kind: WriteKind::LogOnly,
+            consumes: false,
             flush: None,
             messages: Vec::new(),
             message_memory: 0,
@@ -107,9 +110,9 @@ impl Stepwise {
         self.peak_work
     }
 
-    /// Returns whether no write of the open transaction can grow the state.
-    pub(crate) fn only_deletes(&self) -> bool {
-        self.only_deletes
+    /// Returns what the open transaction does to the amount of data.
+    pub(crate) fn write_kind(&self) -> WriteKind {
+        self.kind.with_consumer(self.consumes)
     }
 
     /// Returns whether the effects so far leave a key with a version, or `None` if they do not affect it.
@@ -145,12 +148,18 @@ impl Stepwise {
         }
         let Outcome { reply, effects, messages } =
             evaluate_part(command, overlay, self.context, &mut budget, Some(&mut self.trees))?;
+        self.consumes = self.consumes || command.action.consumes();
         if effects.is_empty() && messages.is_empty() {
             return Ok(reply);
         }
         self.peak_work = self.peak_work.max(budget.spent(Limit::Work));
-        self.only_deletes =
-            self.only_deletes && (command.only_deletes() || is_empty_poll(command, &reply, &effects, overlay)?);
+        self.kind = self.kind.max(match effects.first() {
+            // `FLUSHDB` empties all segments if no other database has keys.
+            Some(Effect::Flush) => WriteKind::LogOnly,
+            // A worker that starts on a full disk must be able to store its scripts. Their total size is limited.
+            _ if command.database == Space::SCRIPTS => command.action.write_kind().min(WriteKind::Consume),
+            _ => command.action.write_kind(),
+        });
         if self.budget.add(&budget).is_err() {
             self.log_records();
         }
@@ -194,7 +203,7 @@ impl Stepwise {
         let messages = std::mem::take(&mut self.messages);
         self.message_memory = 0;
         self.peak_work = 0;
-        self.only_deletes = true;
+        (self.kind, self.consumes) = (WriteKind::LogOnly, false);
         let (commands, results) = match &mut self.form {
             Form::Commands { commands, results } => (std::mem::take(commands), results.replace(Results::default())),
             Form::Records => {
@@ -214,23 +223,4 @@ impl Stepwise {
         self.writes.end_revision();
         Ok(Transaction { drafted, ..Transaction::guarded(guard, commands) }.into())
     }
-}
-
-/// Returns whether a consumer has read nothing, and has made no stream longer. Such a poll changes its consumer's time
-/// now and then, which must not make a script fail on a nearly full disk.
-fn is_empty_poll(command: &Command, reply: &Reply, effects: &[Effect], view: &dyn View) -> Result<bool, Fault> {
-    let is_poll = matches!(command.action, Action::Stream(_)) && command.action.describe().usage == Usage::Update;
-    if !is_poll || matches!(reply, Reply::PairMap(_)) {
-        return Ok(false);
-    }
-    let len = |stored: Stored<'_>| Head::of(stored).map(|head| head.data_len);
-    for effect in effects {
-        if let Effect::Put { key, value, .. } = effect
-            && key.space.is_database()
-            && view.stored(key.as_key())?.is_none_or(|old| len(Stored { value, ..old }) > len(old))
-        {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }

@@ -7,7 +7,7 @@ use crate::command::family::list::ListOperation;
 use crate::command::{
     Access, Action, Command, Effect, EvaluationSettings, Footprint, HyperLogLogCommand, KeyspaceCommand, ListCommand,
     MAX_REPLY_LEN, MAX_WRITTEN_LEN, Order, Outcome, Put, PutMode, Range, Reply, Size, Stored, StringCommand, View,
-    Walk, evaluate, max_record_value_len,
+    Walk, WriteKind, evaluate, max_record_value_len,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -105,7 +105,7 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
         let shrinks = !is_string(key, value_type) && state.entries().contains_key(key);
         // A take only moves its element.
         let is_moved = key.space == Space::DELIVERIES;
-        assert!(shrinks || is_moved || !command.only_deletes(), "{command:?} does not only delete");
+        assert!(shrinks || is_moved || command.write_kind() > WriteKind::Remove, "{command:?} does not only delete");
         if command.sets_expiry() {
             assert!(
                 expires_at_ms != 0 || !key.space.is_database() || command.is_transaction(),

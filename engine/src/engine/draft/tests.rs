@@ -5,7 +5,7 @@ use super::{Draft, DraftError};
 use crate::command::family::stream::{NewId, Progress, Reader, SEEN_PRECISION_MS, StreamOperation};
 use crate::command::{
     Action, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEY_LEN,
-    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StreamCommand,
+    MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StreamCommand, WriteKind,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
@@ -72,7 +72,7 @@ proptest! {
 }
 
 #[test]
-fn empty_poll_of_a_known_consumer_may_use_the_reserve_of_the_disk() {
+fn consumer_of_a_stream_may_use_the_reserve_of_the_disk() {
     let (engine, progress) = (open(1 << 20), Ok(Progress { last_id: None, entries_read: None }));
     let reader = Some(Box::new(Reader { group: "g".into(), consumer: "c".into(), acknowledges: true }));
     let poll = StreamCommand::Read { keys: vec!["s".into()], after: vec![Ok(None)], count: 1, reader };
@@ -80,11 +80,12 @@ fn empty_poll_of_a_known_consumer_may_use_the_reserve_of_the_disk() {
     let create = on_stream(StreamOperation::CreateGroup { name: "g".into(), progress, creates_stream: true });
     let fields = vec![("f".into(), "v".into())];
     let add = on_stream(StreamOperation::Add { id: NewId::Automatic, fields, trim: None, only_if_exists: false });
-    let steps = [(&create, false), (&poll, false), (&poll, true), (&add, false), (&poll, false)];
-    for ((command, only_deletes), instance) in steps.into_iter().zip(1..) {
+    let (adds, consumes) = (WriteKind::Add, WriteKind::Consume);
+    let steps = [(&create, adds), (&poll, consumes), (&poll, consumes), (&add, adds), (&poll, consumes)];
+    for ((command, kind), instance) in steps.into_iter().zip(1..) {
         let mut draft = begin(&engine, instance, (1 << 40) + instance * SEEN_PRECISION_MS);
         draft.evaluate(&command.clone().into()).unwrap();
-        assert_eq!(draft.only_deletes(), only_deletes, "at {instance}");
+        assert_eq!(draft.write_kind(), kind, "at {instance}");
         execute(&engine, close(&mut draft).unwrap());
     }
 }

@@ -1,7 +1,7 @@
 //! Compaction scheduling.
 
 use super::{context, get, options, put};
-use crate::command::{Command, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery};
+use crate::command::{Command, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery, WriteKind};
 use crate::engine::{CompactionStatus, Engine, EngineOptions};
 use crate::env::sim::{SimClock, environment};
 use crate::wal::LogWriter;
@@ -181,15 +181,15 @@ fn nearly_full_segment_rejects_writes_allows_deletes() {
     let options = crate::engine::EngineOptions { segments: 1, ..super::options() };
     let engine = super::open_with_small_segments(&folder.path().join("data"), options);
     let mut numbers = 1..;
-    while engine.disk_space().check_disk_space(false).is_ok() {
+    while engine.disk_space().check_disk_space(WriteKind::Add).is_ok() {
         let number = numbers.next().unwrap();
         put(&engine, number, &format!("k{number}"), vec![1; 1000]);
     }
-    assert!(engine.disk_space().check_disk_space(false).unwrap_err().to_string().contains("delete keys"));
-    engine.disk_space().check_disk_space(true).unwrap();
+    assert!(engine.disk_space().check_disk_space(WriteKind::Add).unwrap_err().to_string().contains("delete keys"));
+    engine.disk_space().check_disk_space(WriteKind::Remove).unwrap();
     let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["k1".into()] });
     engine.store().execute(&delete, super::context(numbers.next().unwrap())).unwrap();
-    engine.disk_space().check_disk_space(false).unwrap();
+    engine.disk_space().check_disk_space(WriteKind::Add).unwrap();
 }
 
 #[test]

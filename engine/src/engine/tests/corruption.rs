@@ -1,7 +1,7 @@
 //! Damage at many places of an index image and of a segment file, before the segment is installed and afterwards.
 //! Whichever operation meets it first must answer as it does without damage, or blame the segment file.
 
-use super::{context, get, keys, put};
+use super::{context, get, keys};
 use crate::backup::verify::verify;
 use crate::command::{Command, DatabaseCommand, Expiry, KeyspaceCommand, Order, Put, PutMode, Range, RangeQuery};
 use crate::command::{StringCommand, View};
@@ -363,13 +363,14 @@ fn mapping_that_loses_its_updates_is_rebuilt() {
     assert_one_repair(&it, "reverted");
 }
 
-/// An older release copies a damaged image under a new checksum.
+/// A bug or bad memory could give a wrong image a right checksum.
 #[test]
 fn image_that_disagrees_with_the_records_is_found_and_replaced() {
     type Edit = fn(&mut [u8]);
-    let edits: [(&str, Edit); 5] = [
+    let edits: [(&str, Edit); 6] = [
         ("tag", |body| body[0] ^= 1),
-        ("offset", |body| body[16] ^= 1),
+        ("check", |body| body[10] ^= 1),
+        ("offset", |body| body[28] ^= 1),
         ("zeroed buckets", |body| body[..512].fill(0)),
         ("order", |body| body.last_chunk_mut::<8>().unwrap().rotate_left(4)),
         ("slot", |body| body.last_chunk_mut::<4>().unwrap().fill(0xff)),
@@ -403,20 +404,6 @@ fn replaced_image_survives_a_power_cut_and_a_missing_one_is_not_corruption() {
     it.disk.remove_file(&it.file("idx")).unwrap();
     assert!(it.heal().is_empty());
     assert!(it.restart().heal().is_empty());
-}
-
-#[test]
-fn bad_header_of_a_new_image_does_not_fail_the_checkpoint() {
-    let mut it = Fixture::new();
-    put(&it.engine, 500, "new", "one");
-    it.engine.checkpoints().images().refresh_images(0).unwrap();
-    // An update in place makes the checkpoint rewrite the header.
-    put(&it.engine, 501, "new", "two");
-    it.disk.flip_bit(Path::new("/data/images/0000.0.idx"), 20, 0).unwrap();
-    it.writes = 501;
-    it.checkpoint().unwrap();
-    assert_one_repair(&it, "new image");
-    assert_eq!(get(&it.restart().engine, "new").unwrap(), b"two");
 }
 
 #[test]
@@ -477,4 +464,74 @@ fn image_of_a_held_checkpoint_is_replaced() {
     it.disk.flip_bit(&held.join("0000.0.idx"), PAGE_LEN as u64, 0).unwrap();
     assert_one_repair(&it, "held");
     assert!(verify(&it.environment, &held).unwrap().is_clean());
+}
+
+/// All records have 64 bytes, so the copied ones start exactly where the overwritten ones did.
+#[test]
+fn misdirected_block_is_corruption() {
+    const BLOCK: u64 = PAGE_LEN as u64;
+    let fill = |it: &mut Fixture, value: &'static str| {
+        (0..200).for_each(|key| drop(it.execute(Put::new(PutMode::Upsert, name(key), value)).unwrap()));
+        it.checkpoint().unwrap();
+    };
+    for is_from_earlier_generation in [false, true] {
+        let (environment, disk, _) = environment(1, 1 << 20);
+        let mut it = Fixture::open(environment, disk);
+        fill(&mut it, "old-value");
+        let earlier = it.disk.read(&it.file("seg"), u64::MAX).unwrap();
+        fill(&mut it, "new-value");
+        it.compact().unwrap();
+        it.checkpoint().unwrap();
+        let path = it.engine.store().place().segment_path(SegmentId(0), it.engine.store().segment_cuts()[0].generation);
+        let (source, offset) = match is_from_earlier_generation {
+            true => (earlier, 2 * PAGE_LEN),
+            false => (it.disk.read(&path, u64::MAX).unwrap(), PAGE_LEN),
+        };
+        it.overwrite(&path, 2 * BLOCK, &source[offset..][..PAGE_LEN]);
+
+        let mut refused = 0;
+        for key in 0..200 {
+            match it.engine.store().read(name(key).as_bytes().into(), 0, |stored| stored.map(|it| it.value.to_vec())) {
+                Ok(value) => assert_eq!(value.as_deref(), Some(&b"new-value"[..]), "key {key}"),
+                Err(Fault::Corrupt { .. }) => refused += 1,
+                Err(fault) => panic!("{fault}"),
+            }
+        }
+        assert!(refused >= BLOCK / 64, "{refused} reads were refused");
+    }
+}
+
+/// The overwritten record is valid in itself, and at the right place of the right file.
+#[test]
+fn lost_update_in_place_is_corruption() {
+    let (environment, disk, _) = environment(1, 1 << 20);
+    let mut it = Fixture::open(environment, disk);
+    let fill = |it: &mut Fixture, value: &'static str| {
+        (0..200).for_each(|key| drop(it.execute(Put::new(PutMode::Upsert, name(key), value)).unwrap()));
+    };
+    fill(&mut it, "old-value");
+    let path = it.engine.store().place().segment_path(SegmentId(0), it.engine.store().segment_cuts()[0].generation);
+    let earlier = it.disk.read(&path, u64::MAX).unwrap();
+    let length = it.engine.store().segment_cuts()[0].length;
+    fill(&mut it, "new-value");
+    assert_eq!(it.engine.store().segment_cuts()[0].length, length, "the records are updated in place");
+    it.checkpoint().unwrap();
+    it.overwrite(&path, 2 * PAGE_LEN as u64, &earlier[2 * PAGE_LEN..][..PAGE_LEN]);
+
+    let count_refusals = |it: &Fixture| {
+        let read = |key| it.engine.store().read(name(key).as_bytes().into(), 0, |it| it.map(|it| it.value.to_vec()));
+        let is_refused = |key: &_| match read(*key) {
+            Ok(value) => {
+                assert_eq!(value.as_deref(), Some(&b"new-value"[..]), "key {key}");
+                false
+            }
+            Err(fault) => matches!(fault, Fault::Corrupt { .. }),
+        };
+        (0..200).filter(is_refused).count()
+    };
+    assert!(count_refusals(&it) >= PAGE_LEN / 64);
+    // A new process has only the checkpoint to tell by.
+    let (environment, disk) = (it.environment.clone(), it.disk.clone());
+    drop(it);
+    assert!(count_refusals(&Fixture::open(environment, disk)) >= PAGE_LEN / 64);
 }

@@ -2,7 +2,7 @@
 
 use super::{context, get, put};
 use crate::command::family::list::{ListOperation, Side};
-use crate::command::{Command, DatabaseCommand, KeyspaceCommand, ListCommand, Put, PutMode, Transaction};
+use crate::command::{Command, DatabaseCommand, KeyspaceCommand, ListCommand, Put, PutMode, Transaction, WriteKind};
 use crate::engine::{Engine, EngineOptions, OrphanCursor};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::env::{Disk, Open};
@@ -174,7 +174,7 @@ fn deletes_free_space_on_full_disk() {
         engine.checkpoint(&cut, false).unwrap();
     };
     let mut keys = 0;
-    while engine.disk_space().check_disk_space(false).is_ok() {
+    while engine.disk_space().check_disk_space(WriteKind::Add).is_ok() {
         put(&engine, next(), &format!("k{keys}"), vec![1; LEN]);
         keys += 1;
         if keys % 2000 == 0 {
@@ -182,7 +182,7 @@ fn deletes_free_space_on_full_disk() {
         }
     }
     for key in 0..keys / 2 {
-        assert!(engine.disk_space().check_disk_space(true).is_ok(), "{key} of {keys} are deleted");
+        assert!(engine.disk_space().check_disk_space(WriteKind::Remove).is_ok(), "{key} of {keys} are deleted");
         let delete = Command::from(KeyspaceCommand::Delete { keys: vec![format!("k{key}").into()] });
         engine.store().execute(&delete, context(next())).unwrap();
     }
@@ -248,10 +248,10 @@ fn reaped_nodes_are_compacted_early() {
     let elements = vec![vec![1; 100_000].into(); 1000];
     let operation = ListOperation::Push { side: Side::Right, elements, only_if_exists: false };
     engine.store().execute(&ListCommand::One { key: "list".into(), operation }.into(), context(1)).unwrap();
-    fill(&disk, engine.store().segment_cuts().iter().map(|cut| cut.length).max().unwrap() - (3 << 19));
+    fill(&disk, engine.disk_space().min_free_for_writes() - (3 << 19));
     engine.store().execute(&KeyspaceCommand::Delete { keys: vec!["list".into()] }.into(), context(2)).unwrap();
     let (before, mut cursor) = (engine.store().file_bytes(), OrphanCursor::default());
-    while engine.store().live_bytes() > before - (9 << 20) {
+    while engine.store().live_bytes() > before - (1 << 20) {
         engine.store().execute(&engine.maintenance().find_orphans(&mut cursor, 1).unwrap()[0], context(3)).unwrap();
     }
     assert!(engine.disk_space().is_disk_full());

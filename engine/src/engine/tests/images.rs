@@ -223,14 +223,14 @@ fn refresh_merges_new_keys_in_order() {
         let guard = one.engine.store().lock_segment(0).unwrap();
         let installed = guard.installed();
         assert_eq!(installed.index_len(), (expected.len(), 0));
-        let offsets = installed
-            .range_offsets(
+        let pointers = installed
+            .range_pointers(
                 crate::key::Space::DEFAULT,
                 &crate::command::Range::all(),
                 crate::command::Order::Ascending,
                 usize::MAX,
             )
             .unwrap();
-        assert_eq!(offsets.iter().map(|at| installed.record(*at).unwrap().key.name).collect::<Vec<_>>(), expected);
+        assert_eq!(pointers.iter().map(|at| installed.follow(*at).unwrap().key.name).collect::<Vec<_>>(), expected);
     }
 }

@@ -8,7 +8,7 @@ use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::sorted_set::{Rule, SortedSetOperation};
 use crate::command::{
     Command, Context, Double, Expiry, Head, KeyspaceCommand, ListCommand, OrphanPart, Put, PutMode, Reply,
-    SortedSetCommand, StringCommand,
+    SortedSetCommand, StringCommand, WriteKind,
 };
 use crate::engine::{Engine, OrphanCursor};
 use crate::env::sim::environment;
@@ -172,7 +172,11 @@ fn small_orphans_among_live_trees_share_commands() {
     assert_eq!(bench.search(2000), []);
     bench.engine.store().set_adopting(false);
     let commands = bench.search(2000);
-    assert!(commands.len() <= 6 && commands.iter().all(Command::only_deletes), "{}", commands.len());
+    assert!(
+        commands.len() <= 6 && commands.iter().all(|it| it.write_kind() == WriteKind::Remove),
+        "{}",
+        commands.len()
+    );
     bench.reap(2000);
     assert_eq!([Space::ANCHORS, Space::NODES].map(|space| bench.engine.store().key_count_in(space)), [800, 1600]);
 }

@@ -94,7 +94,8 @@ fn with_backup(seed: u64) -> (Environment, SimDisk, Model) {
     };
     write(0..30, "first");
     engine.checkpoints().images().refresh_images(0).unwrap();
-    let done = write(20..40, "second");
+    // An update in place would make the images outdated.
+    let done = write(20..40, "second, longer");
     let cut =
         engine.checkpoints().cut(instance(done), 1_000, opened.log_position, PROXIES.to_vec(), Vec::new()).unwrap();
     engine.checkpoint(&cut, false).unwrap();

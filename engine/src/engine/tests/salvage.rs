@@ -18,7 +18,7 @@ use crate::engine::{
 use crate::env::sim::{self, SimDisk};
 use crate::env::{BLOCK, Environment, Open};
 use crate::files::{self, page::PAGE_LEN};
-use crate::key::{Generation, Key, KeyBuf, SegmentId, Space};
+use crate::key::{FileId, Generation, Key, KeyBuf, SegmentId, Space};
 use crate::position::{LogPosition, Revision};
 use crate::segment::{self, Place};
 use crate::testing::state::{MapState, Record, Records};
@@ -135,6 +135,8 @@ impl Source {
             source.run(DeliveryCommand::Take { keys, is_kept: vec![true], side: Side::Left, slot, names_key: false });
             if has_image && round == 1 {
                 source.engine.checkpoints().images().refresh_images(0).unwrap();
+                // An update in place would make the images outdated.
+                source.engine.store().segments().iter().for_each(|segment| _ = segment.freeze());
             }
         }
         source.checkpoint();
@@ -280,10 +282,11 @@ impl Salvaged {
 }
 
 /// Returns the keys that have a record in a range of a segment file.
-fn keys_within(file: &[u8], range: &Range<usize>) -> BTreeSet<KeyBuf> {
+fn keys_within(file: &[u8], id: FileId, range: &Range<usize>) -> BTreeSet<KeyBuf> {
     let (mut offset, mut keys) = (PAGE_LEN, BTreeSet::new());
     while offset < file.len() {
-        let record = segment::Record::read(|at, len| file.get(at as usize..at as usize + len), offset as u64).unwrap();
+        let record =
+            segment::Record::read(|at, len| file.get(at as usize..at as usize + len), id, offset as u64).unwrap();
         keys.extend((offset < range.end && range.start < record.end() as usize).then(|| record.key.to_buf()));
         offset = record.end() as usize;
     }
@@ -304,7 +307,8 @@ fn check_each(
             let mut bytes = intact.clone();
             change(&mut bytes, range.clone());
             source.replace(&source.path(0), Some(&bytes));
-            let (salvaged, hit) = (source.salvage(&[], &truth), keys_within(&intact, &range));
+            let (salvaged, hit) =
+                (source.salvage(&[], &truth), keys_within(&intact, source.manifest().segments[0].file, &range));
             for key in truth.keys().filter(|key| is_visible(key) && key.space != Space::SCRIPTS) {
                 let parts_before = parts(&truth, key);
                 if !parts_before.iter().any(|(key, _)| hit.contains(key)) {
@@ -378,11 +382,12 @@ fn evidence_clears_the_keys_around_a_gap() {
     let salvaged = source.salvage(&[], &truth);
     assert!(salvaged.listed.is_empty() && salvaged.records.len() == 49);
 
-    // The number of keys limits how many records after a gap can be forged: 13 fit into it, and 10 are missing.
+    // The records after a gap prove themselves.
     let mut source = Source::uniform(50);
     let (truth, start) = (source.checkpoint(), source.find("key-0010") - 48);
     source.damage(0, |bytes| bytes[start..start + 640].fill(0));
-    assert_eq!(source.salvage(&[], &truth).with("doubtful"), ["key-0020", "key-0021", "key-0022"]);
+    let salvaged = source.salvage(&[], &truth);
+    assert!(salvaged.listed.is_empty() && salvaged.records.len() == 40);
 
     // The image tells which key was replaced. Without it, any may have been.
     let mut source = Source::uniform(50);
@@ -475,9 +480,7 @@ fn records_inside_a_value_are_never_trusted() {
             assert_eq!(salvaged.records[&key], truth[&key]);
         }
         assert!(salvaged.scripts.is_empty());
-        // The image, or the lengths in the head, tell where the value ends.
-        let is_bounded = has_image || zeroed.start > 0;
-        assert_eq!(salvaged.verdict(&"admin".into()), (!is_bounded).then_some("doubtful"));
+        assert!(!salvaged.records.contains_key(&"admin".into()));
     }
 }
 

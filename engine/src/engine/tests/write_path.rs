@@ -453,7 +453,7 @@ fn corruption_under_a_deferred_version_fails_the_cut_and_the_pin() {
     let (store, key) = (replica.engine.store(), Key::from(b"list"));
     let id = store.hash(key).segment(SEGMENTS);
     let guard = store.lock_segment(id.index()).unwrap();
-    let offset = guard.installed().newest(store.hash(key), key).unwrap().unwrap().offset;
+    let offset = guard.installed().newest(store.hash(key), key).unwrap().unwrap().offset();
     let path = store.place().segment_path(id, guard.installed().generation());
     drop(guard);
     replica.disk.flip_bit(&path, offset + 33, 0).unwrap();

@@ -1,8 +1,8 @@
 //! Files of the simulated disk. Reads and writes use the live image; syncs update the durable image.
 
 use super::{FileId, SimDisk, World};
-use crate::env::DiskFile;
 use crate::env::map::{Appender, Backing, PrivateBytes, SharedMemory};
+use crate::env::{BLOCK, DiskFile};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,6 +32,13 @@ impl DiskFile for SimFile {
             if offset.saturating_add(buffer.len() as u64) > content.len {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
+            if content
+                .unreadable
+                .iter()
+                .any(|block| *block < offset + buffer.len() as u64 && offset < block + BLOCK as u64)
+            {
+                return Err(io::Error::from_raw_os_error(libc::EIO));
+            }
             content.memory.read(offset as usize, buffer);
             let left = &mut world.faults.reads_until_zeros;
             if *left == Some(0) {
@@ -53,6 +60,8 @@ impl DiskFile for SimFile {
             content.write(offset as usize, bytes);
             let (start, end) = (offset as usize, offset as usize + bytes.len());
             content.forgotten.retain(|range| range.start < start || range.end > end);
+            let len = content.len;
+            content.unreadable.retain(|block| *block < offset || len.min(block + BLOCK as u64) > end as u64);
             if self.durable && outcome.is_err() {
                 content.forgotten.push(start..end);
             }
@@ -106,7 +115,9 @@ impl DiskFile for SimFile {
     fn populate(&self, range: Range<u64>) -> io::Result<()> {
         // Like the writes through the mapping that follow it, this does not fail after a crash.
         let _ = self.with(|world| {
-            world.file(self.id)?.populated.push(range);
+            let content = world.file(self.id)?;
+            content.unreadable.retain(|block| !range.contains(block));
+            content.populated.push(range);
             world.cache.populate_calls += 1;
             Ok(())
         });

@@ -1,10 +1,11 @@
 //! Builds and extends index images on the heap. Only verified bytes get here, so a new file's checksum never covers
 //! damage to the old one.
 
-use super::{Dimensions, Image, ImageHeader, LINE, PLACES, Slot, offset_in, set_offset_in, u32_at};
+use super::{Dimensions, Image, ImageHeader, LINE, PLACES, Slot, is_free, pointer_in, set_pointer_in, u32_at};
 use crate::env::map::PrivateBytes;
 use crate::key::{Generation, SegmentId};
 use crate::segment::Totals;
+use crate::segment::record::Pointer;
 
 /// Load factor above which an image is rebuilt with more buckets, in percent.
 const MAX_LOAD_PERCENT: usize = 85;
@@ -42,8 +43,8 @@ impl ImageBuilder {
         ImageBuilder::new(vec![0; dimensions.buckets() * LINE], dimensions)
     }
 
-    /// Builds an image from `(digest, offset)` pairs in key order.
-    pub fn of(entries: &[(u32, u64)]) -> ImageBuilder {
+    /// Builds an image from `(digest, pointer)` pairs in key order.
+    pub fn of(entries: &[(u32, Pointer)]) -> ImageBuilder {
         let mut room = entries.len();
         loop {
             let run = if room < entries.len() * MAX_SPREAD { longest_run(entries.len()) } else { usize::MAX };
@@ -64,29 +65,29 @@ impl ImageBuilder {
         self.dimensions.entries
     }
 
-    fn offset(&self, slot: Slot) -> u64 {
-        offset_in(&self.body[slot.bucket() * LINE..], slot.place())
+    fn pointer(&self, slot: Slot) -> Pointer {
+        pointer_in(&self.body[slot.bucket() * LINE..], slot.place())
     }
 
-    fn set(&mut self, slot: Slot, offset: u64) {
-        set_offset_in(&mut self.body[slot.bucket() * LINE..], slot.place(), offset);
+    fn set(&mut self, slot: Slot, pointer: Pointer) {
+        set_pointer_in(&mut self.body[slot.bucket() * LINE..], slot.place(), pointer);
     }
 
     fn sorted_slot(&self, position: usize) -> Slot {
         Slot(u32_at(&self.body, self.dimensions.sorted_at(position)))
     }
 
-    /// Returns the record offset of the key at `position` in key order.
-    pub fn sorted(&self, position: usize) -> u64 {
-        self.offset(self.sorted_slot(position))
+    /// Returns the record of the key at `position` in key order.
+    pub fn sorted(&self, position: usize) -> Pointer {
+        self.pointer(self.sorted_slot(position))
     }
 
-    /// Replaces each key's offset with `other(offset)`.
-    pub fn move_offsets<E>(&mut self, mut other: impl FnMut(u64) -> Result<u64, E>) -> Result<(), E> {
+    /// Replaces each key's pointer with `other(pointer)`.
+    pub fn move_pointers<E>(&mut self, mut other: impl FnMut(Pointer) -> Result<Pointer, E>) -> Result<(), E> {
         for slot in (0..self.dimensions.buckets() * PLACES).map(|slot| Slot(slot as u32)) {
-            let offset = self.offset(slot);
-            if offset != 0 {
-                self.set(slot, other(offset)?);
+            let pointer = self.pointer(slot);
+            if pointer != Pointer::NONE {
+                self.set(slot, other(pointer)?);
             }
         }
         Ok(())
@@ -94,12 +95,12 @@ impl ImageBuilder {
 
     /// Inserts a new key into the first free slot at or after its home bucket. Returns `None` if the next `run`
     /// buckets, or all remaining ones, are full.
-    fn place(&mut self, digest: u32, offset: u64, run: usize) -> Option<Slot> {
+    fn place(&mut self, digest: u32, pointer: Pointer, run: usize) -> Option<Slot> {
         for number in (self.dimensions.home(digest)..self.dimensions.buckets()).take(run) {
             let bucket = &mut self.body[number * LINE..][..LINE];
-            if let Some(place) = (0..PLACES).find(|&place| offset_in(bucket, place) == 0) {
+            if let Some(place) = (0..PLACES).find(|&place| is_free(bucket, place)) {
                 bucket[place] = digest as u8;
-                set_offset_in(bucket, place, offset);
+                set_pointer_in(bucket, place, pointer);
                 self.dimensions.entries += 1;
                 return Some(Slot::new(number, place));
             }
@@ -107,8 +108,8 @@ impl ImageBuilder {
         None
     }
 
-    fn place_all(&mut self, entries: &[(u32, u64)], run: usize) -> Option<Vec<Slot>> {
-        entries.iter().map(|&(digest, offset)| self.place(digest, offset, run)).collect()
+    fn place_all(&mut self, entries: &[(u32, Pointer)], run: usize) -> Option<Vec<Slot>> {
+        entries.iter().map(|&(digest, pointer)| self.place(digest, pointer, run)).collect()
     }
 
     fn append_sorted(&mut self, slots: Vec<Slot>) {
@@ -118,12 +119,12 @@ impl ImageBuilder {
     }
 
     /// Adds keys. `added` is in key order, and `positions[n]` is the number of existing keys that precede `added[n]`.
-    /// `digest_of` returns the digest of the key at an offset.
+    /// `digest_of` returns the digest of the key of a record.
     pub fn extend<E>(
         mut self,
-        added: &[(u32, u64)],
+        added: &[(u32, Pointer)],
         positions: &[usize],
-        mut digest_of: impl FnMut(u64) -> Result<u32, E>,
+        mut digest_of: impl FnMut(Pointer) -> Result<u32, E>,
     ) -> Result<ImageBuilder, E> {
         assert_eq!(positions.len(), added.len());
         let old: Vec<Slot> = (0..self.len()).map(|position| self.sorted_slot(position)).collect();
@@ -136,8 +137,8 @@ impl ImageBuilder {
         }
         let mut old_entries = Vec::with_capacity(old.len());
         for slot in old {
-            let offset = self.offset(slot);
-            old_entries.push((digest_of(offset)?, offset));
+            let pointer = self.pointer(slot);
+            old_entries.push((digest_of(pointer)?, pointer));
         }
         Ok(ImageBuilder::of(&merge(&old_entries, added, positions)))
     }

@@ -1,17 +1,16 @@
 //! Finds the readable records of a corrupt segment file, and the *gaps* between them.
 //!
-//! A value can hold bytes that look like records, so a record is *proven* only if its offset is known to start one: it
-//! follows a proven record whose length is readable, or the index image names it. Where neither helps, the scan tries
-//! every offset, and what it finds is unproven until it is beyond the reach of any value that began in the gap.
+//! After unreadable bytes, the scan continues at the next record that the index image names, or else tries every
+//! offset. Bytes in a value cannot pass for a record, because no client knows the file id in the checksum.
 
 use crate::command::{MAX_KEY_LEN, max_record_value_len};
 use crate::env::{BLOCK, DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
-use crate::key::{Generation, Key, KeyBuf, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, SegmentId, ValueType, record_len};
+use crate::key::{FileId, Generation, Key, KeyBuf, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, SegmentId, ValueType};
 use crate::position::Instance;
 use crate::segment::install::{Place, SEGMENT_MAGIC, SegmentFileHeader};
-use crate::segment::record::{Head, Record};
+use crate::segment::record::{Head, Record, value_checksum};
 use hashbrown::HashMap;
 use std::hash::RandomState;
 use std::io::ErrorKind;
@@ -23,9 +22,6 @@ use std::sync::Arc;
 const READ_STEP: u64 = 1 << 20;
 /// The most bytes that the checksum of a head covers, with the checksum.
 const MAX_HEAD_LEN: usize = RECORD_HEAD_LEN + MAX_KEY_LEN;
-/// Unproven records with a wrong value may overlap, so checking them all could take quadratic time. A scan checks this
-/// many times the length of the file.
-const WASTED_PASSES: u64 = 4;
 
 /// A segment of a checkpoint, and the limits that its records keep.
 #[derive(Clone, Copy)]
@@ -48,6 +44,7 @@ impl Subject<'_> {
 pub(super) struct LossyFile {
     pub(super) path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
+    id: FileId,
     pub(super) len: u64,
     /// File offset of `bytes`.
     start: u64,
@@ -55,8 +52,14 @@ pub(super) struct LossyFile {
 }
 
 impl LossyFile {
-    /// Opens a file. One whose header is intact but names another segment or generation counts as missing.
-    pub(super) fn open(subject: Subject<'_>, generation: Generation, path: &Path) -> Result<LossyFile, Fault> {
+    /// Opens a file. One whose header is intact but names another segment or generation counts as missing. If the
+    /// header is corrupt, the file is assumed to have the id `expected`.
+    pub(super) fn open(
+        subject: Subject<'_>,
+        generation: Generation,
+        expected: FileId,
+        path: &Path,
+    ) -> Result<LossyFile, Fault> {
         let opened = subject.place.environment.disk.open(path, Open::Read).and_then(|file| Ok((file.len()?, file)));
         let (len, file) = match opened.map_err(Fault::io("opening", path)) {
             Ok((len, file)) => (len, Some(file)),
@@ -64,10 +67,11 @@ impl LossyFile {
             Err(fault) if fault.is_lost_data() => (0, None),
             Err(fault) => return Err(fault),
         };
-        let mut file = LossyFile { path: path.into(), file, len, start: 0, bytes: Vec::new() };
-        let header = page::decode::<SegmentFileHeader>(SEGMENT_MAGIC, file.load(0, PAGE_LEN)?);
-        if header.is_ok_and(|header| header != subject.place.header(subject.id, generation)) {
-            (file.len, file.bytes) = (0, Vec::new());
+        let mut file = LossyFile { path: path.into(), file, id: expected, len, start: 0, bytes: Vec::new() };
+        match page::decode::<SegmentFileHeader>(SEGMENT_MAGIC, file.load(0, PAGE_LEN)?) {
+            Ok(header) if header == subject.place.header(subject.id, generation, header.file) => file.id = header.file,
+            Ok(_) => (file.len, file.bytes) = (0, Vec::new()),
+            Err(_) => {}
         }
         Ok(file)
     }
@@ -105,7 +109,7 @@ impl LossyFile {
     /// Returns the value of the record at `offset`, if it is intact.
     pub(super) fn value(&mut self, offset: u64, head: &Head) -> Result<Option<&[u8]>, Fault> {
         let value = self.load(offset + head.value_offset() as u64, head.value_len as usize)?;
-        Ok((crc32fast::hash(value) == head.value_crc).then_some(value))
+        Ok((value_checksum(value) == head.value_checksum).then_some(value))
     }
 }
 
@@ -123,9 +127,6 @@ pub(super) struct Readable {
     pub(super) head: Head,
     pub(super) offset: u64,
     pub(super) has_value: bool,
-    pub(super) is_proven: bool,
-    /// Whether the scan has found no earlier record of its key.
-    pub(super) is_first: bool,
 }
 
 /// The scan of one file.
@@ -133,14 +134,10 @@ pub(super) struct Scan<'s> {
     subject: Subject<'s>,
     file: &'s mut LossyFile,
     end: u64,
-    /// Bytes that may still be checked in vain.
-    budget: u64,
     /// Each key's last readable record.
     pub(super) newest: HashMap<KeyBuf, Readable, RandomState>,
     /// In ascending order.
     pub(super) gaps: Vec<Range<u64>>,
-    /// The bytes of all unproven records.
-    pub(super) unproven_len: u64,
 }
 
 impl<'s> Scan<'s> {
@@ -151,13 +148,10 @@ impl<'s> Scan<'s> {
         end: u64,
         indexed: &Indexed,
     ) -> Result<Scan<'s>, Fault> {
-        let (budget, newest) = (end.saturating_mul(WASTED_PASSES), HashMap::default());
-        let mut scan = Scan { subject, file, end, budget, newest, gaps: Vec::new(), unproven_len: 0 };
-        let reach = record_len(MAX_KEY_LEN, subject.max_record_value_len());
-        let (mut offset, mut proven_from) = (PAGE_LEN as u64, 0);
+        let mut scan = Scan { subject, file, end, newest: HashMap::default(), gaps: Vec::new() };
+        let mut offset = PAGE_LEN as u64;
         while offset < end {
-            let is_proven = offset >= proven_from;
-            if let Some(next) = scan.take(offset, is_proven)? {
+            if let Some(next) = scan.take(offset)? {
                 offset = next;
                 continue;
             }
@@ -166,10 +160,7 @@ impl<'s> Scan<'s> {
             } else if offset < indexed.covered {
                 let later = indexed.offsets.get(indexed.offsets.partition_point(|it| *it <= offset));
                 later.map_or(indexed.covered, |later| indexed.covered.min(*later))
-            } else if is_proven && let Some(len) = scan.claimed_len(offset)? {
-                offset + len
             } else {
-                proven_from = offset + reach;
                 end.min(offset + RECORD_ALIGN)
             };
             match scan.gaps.last_mut() {
@@ -181,51 +172,31 @@ impl<'s> Scan<'s> {
         Ok(scan)
     }
 
-    /// Returns the length of a record whose head is corrupt. It is reliable, because it must agree with the lengths of
-    /// the key and the value.
-    fn claimed_len(&mut self, offset: u64) -> Result<Option<u64>, Fault> {
-        let bytes = self.file.load(offset, RECORD_HEAD_LEN)?;
-        let len = Record::claimed_len(|_, len| bytes.get(..len), offset).map(u64::from);
-        Ok(len.ok().filter(|len| offset + len <= self.end))
-    }
-
-    /// Notes the record at `offset`, if there is one. Returns its end if the next record starts there.
-    fn take(&mut self, offset: u64, is_proven: bool) -> Result<Option<u64>, Fault> {
+    /// Notes the record at `offset`, if there is one, and returns its end.
+    fn take(&mut self, offset: u64) -> Result<Option<u64>, Fault> {
+        let (file, follows_record) = (self.file.id, self.gaps.last().is_none_or(|gap| gap.end < offset));
+        let read_head = |bytes: &[u8]| Head::read(bytes, file, offset).map(|(head, key)| (head, key.to_buf()));
         let bytes = self.file.load(offset, MAX_HEAD_LEN)?;
-        let found = read_head(bytes).or_else(|| is_proven.then(|| correct_one_bit(bytes.to_vec())).flatten());
+        let found = read_head(bytes).or_else(|| follows_record.then(|| correct_one_bit(bytes, read_head)).flatten());
         let Some((head, key)) = found.filter(|(head, key)| self.is_possible(offset, head, key.as_key())) else {
             return Ok(None);
         };
-        let len = u64::from(head.record_len);
-        if !is_proven && len > self.budget {
-            return Ok(None);
-        }
         let has_value = self.file.value(offset, &head)?.is_some();
-        let is_first = !self.newest.contains_key(&key);
-        self.newest.insert(key, Readable { head, offset, has_value, is_proven, is_first });
-        if !is_proven {
-            self.unproven_len += len;
-            if !has_value {
-                // A forged head could hide the real records after it.
-                self.budget -= len;
-                return Ok(None);
-            }
-        }
-        Ok(Some(offset + len))
+        self.newest.insert(key, Readable { head, offset, has_value });
+        Ok(Some(offset + u64::from(head.record_len)))
     }
 
     /// Returns whether the segment can have this record at `offset`.
     fn is_possible(&self, offset: u64, head: &Head, key: Key<'_>) -> bool {
         let Subject { place, id, instance, .. } = self.subject;
+        let previous = head.previous.offset();
         let is_in_gap = || {
-            let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.end <= head.previous));
-            gap.is_some_and(|gap| gap.contains(&head.previous))
+            let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.end <= previous));
+            gap.is_some_and(|gap| gap.contains(&previous))
         };
         let is_linked = match self.newest.get(&key.to_buf()) {
-            None => head.previous == 0 || is_in_gap(),
-            // A forged record must not displace the real ones of its key.
-            Some(known) if !known.is_proven => head.previous < offset,
-            Some(known) => head.previous == known.offset || head.previous > known.offset && is_in_gap(),
+            None => previous == 0 || is_in_gap(),
+            Some(known) => previous == known.offset || previous > known.offset && is_in_gap(),
         };
         is_linked
             && offset + u64::from(head.record_len) <= self.end
@@ -236,13 +207,9 @@ impl<'s> Scan<'s> {
     }
 }
 
-fn read_head(bytes: &[u8]) -> Option<(Head, KeyBuf)> {
-    Head::read(bytes).map(|(head, key)| (head, key.to_buf()))
-}
-
-/// Finds the head and key that differ from `bytes` in one bit. There is at most one, because CRC-32 detects any two
-/// wrong bits at this length.
-fn correct_one_bit(mut bytes: Vec<u8>) -> Option<(Head, KeyBuf)> {
+/// Finds a head and key that `read_head` accepts, and that differ from `bytes` in one bit.
+fn correct_one_bit(bytes: &[u8], read_head: impl Fn(&[u8]) -> Option<(Head, KeyBuf)>) -> Option<(Head, KeyBuf)> {
+    let mut bytes = bytes.to_vec();
     let claimed = Record::claimed_len(|_, len| bytes.get(..len), 0).map_or(RECORD_HEAD_LEN, |len| len as usize);
     (0..8 * claimed.min(bytes.len())).find_map(|bit| {
         bytes[bit / 8] ^= 1 << (bit % 8);

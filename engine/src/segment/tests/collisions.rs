@@ -5,6 +5,7 @@ use crate::env::sim::environment;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId};
 use crate::position::Revision;
 use crate::segment::image::{BadLine, Image, ImageBuilder};
+use crate::segment::record::Pointer;
 use crate::segment::{Content, Segment, SegmentCut};
 use std::path::Path;
 use std::sync::OnceLock;
@@ -25,37 +26,42 @@ pub(super) fn keys(count: usize) -> Vec<KeyBuf> {
     found[..count].to_vec()
 }
 
-fn has(image: &Image, digest: u32, offset: u64) -> bool {
-    image.find::<BadLine>(digest, |other| Ok(other == offset)).unwrap().is_some()
+fn has(image: &Image, digest: u32, pointer: Pointer) -> bool {
+    image.find::<BadLine>(digest, |other| Ok(other == pointer)).unwrap().is_some()
+}
+
+/// Returns the pointer of the record with this number, counting from 1.
+fn pointer(number: u64) -> Pointer {
+    Pointer::new(number * 8, number as u16)
 }
 
 /// Checks that every entry is found by digest, in key order, and by a scan.
 fn check(digests: &[u32]) {
-    let entries: Vec<(u32, u64)> = digests.iter().zip(1..).map(|(&digest, number)| (digest, number * 8)).collect();
+    let entries: Vec<(u32, Pointer)> = digests.iter().copied().zip((1..).map(pointer)).collect();
     let image = ImageBuilder::of(&entries).finish();
     assert_eq!(image.len(), entries.len());
-    for (number, &(digest, offset)) in entries.iter().enumerate() {
-        assert!(has(&image, digest, offset) && !has(&image, digest, offset + 1));
-        assert_eq!(image.sorted(number), Ok(offset));
+    for (number, &(digest, pointer)) in entries.iter().enumerate() {
+        assert!(has(&image, digest, pointer) && !has(&image, digest, Pointer::new(pointer.offset(), !pointer.check())));
+        assert_eq!(image.sorted(number), Ok(pointer));
     }
     for limit in [1, 5, 1000] {
         let (mut from, mut found) = (0_u64, Vec::new());
         while let Ok(digest) = u32::try_from(from) {
-            let (offsets, covered) = image.offsets_between(digest, 1 << 32, limit).unwrap();
-            let is_wanted = |offset: &u64| (from..covered).contains(&u64::from(entries[*offset as usize / 8 - 1].0));
-            found.extend(offsets.into_iter().filter(is_wanted));
+            let (pointers, covered) = image.pointers_between(digest, 1 << 32, limit).unwrap();
+            let digest_of = |pointer: &Pointer| u64::from(entries[pointer.offset() as usize / 8 - 1].0);
+            found.extend(pointers.into_iter().filter(|pointer| (from..covered).contains(&digest_of(pointer))));
             assert!(covered > from);
             from = covered;
         }
-        found.sort_unstable();
-        assert_eq!(found, entries.iter().map(|(_, offset)| *offset).collect::<Vec<_>>());
+        found.sort_unstable_by_key(|pointer| pointer.offset());
+        assert_eq!(found, entries.iter().map(|(_, pointer)| *pointer).collect::<Vec<_>>());
     }
 }
 
 #[test]
 fn image_finds_keys_with_equal_digests() {
     for digest in [0, 1, 1 << 31, u32::MAX - 1, u32::MAX] {
-        for count in [1, 12, 13, 60, 108] {
+        for count in [1, 9, 10, 45, 81] {
             check(&vec![digest; count]);
         }
     }
@@ -72,12 +78,12 @@ fn image_finds_keys_clustered_at_end() {
 #[test]
 fn clustered_low_digests_keep_lookups_short() {
     let digest = |number: u32| KeyHash::of(Key::from(&number.to_le_bytes()), SEED).digest() / 20;
-    let entries: Vec<(u32, u64)> = (1..=20_000).map(|number| (digest(number), u64::from(number) * 8)).collect();
+    let entries: Vec<(u32, Pointer)> = (1..=20_000).map(|number| (digest(number), pointer(number.into()))).collect();
     let image = ImageBuilder::of(&entries).finish();
     let looked_at: usize =
-        (1..=100).map(|number| image.offsets_between(digest(number), 1 << 32, 1).unwrap().0.len()).sum();
+        (1..=100).map(|number| image.pointers_between(digest(number), 1 << 32, 1).unwrap().0.len()).sum();
     assert!(looked_at < 100 * 1000, "{looked_at} keys in 100 lookups");
-    assert!(entries.iter().all(|&(digest, offset)| has(&image, digest, offset)));
+    assert!(entries.iter().all(|&(digest, pointer)| has(&image, digest, pointer)));
 }
 
 #[test]

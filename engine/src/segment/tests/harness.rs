@@ -56,6 +56,7 @@ pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place
         backup_backed: Arc::default(),
         checkpoint: Arc::default(),
         image_repairs: Arc::default(),
+        reserved_bytes: Default::default(),
         seed: SEED,
         segments: 1,
         capacity: 1 << 30,
@@ -178,7 +179,7 @@ impl Harness {
             ImageAt::Nowhere => return None,
             ImageAt::Checkpoint => self.place.checkpoint.lock().clone().unwrap(),
             ImageAt::Images => {
-                assert!(self.segment.has_image_for(cut).unwrap());
+                assert!(self.segment.has_image_for(cut));
                 self.place.images.as_ref().clone()
             }
         };
@@ -216,7 +217,7 @@ impl Harness {
             sum.spaces.each[key.space.index()].keys += 1;
             sum.spaces.each[key.space.index()].expiring += u32::from(content.expires_at_ms != 0);
             sum.spaces.trees += u32::from(content.value_type != ValueType::String && value.starts_with(&[1]));
-            let digest = Head::new(key, &content, 0).content_digest(KeyHash::of(key, SEED).get());
+            let digest = Head::new(key, &content).content_digest(KeyHash::of(key, SEED).get());
             Totals {
                 live_records: sum.live_records + 1,
                 live_bytes: sum.live_bytes + record_len(key.name.len(), value.len()),
@@ -250,14 +251,14 @@ impl Harness {
         let mut guard = self.segment.lock(&self.place).unwrap();
         let installed = guard.installed_mut();
         installed.sort().unwrap();
-        let mut descending = installed.range_offsets(space, &range, Order::Descending, usize::MAX).unwrap();
+        let mut descending = installed.range_pointers(space, &range, Order::Descending, usize::MAX).unwrap();
         descending.reverse();
-        assert_eq!(descending, installed.range_offsets(space, &range, Order::Ascending, usize::MAX).unwrap());
+        assert_eq!(descending, installed.range_pointers(space, &range, Order::Ascending, usize::MAX).unwrap());
         // Page through the range, `limit` keys at a time.
         let (mut found, mut rest) = (Vec::new(), range.clone());
         loop {
-            let offsets = installed.range_offsets(space, &rest, Order::Ascending, limit).unwrap();
-            let records: Vec<_> = offsets.iter().map(|&offset| installed.record(offset).unwrap()).collect();
+            let pointers = installed.range_pointers(space, &rest, Order::Ascending, limit).unwrap();
+            let records: Vec<_> = pointers.iter().map(|&pointer| installed.follow(pointer).unwrap()).collect();
             let Some(last) = records.last() else { break };
             rest.start = Bound::Excluded(Bytes::copy_from_slice(last.key.name));
             assert!(records.iter().is_sorted_by_key(|record| record.key) && records.len() <= limit);
@@ -308,8 +309,9 @@ impl Harness {
             let Some(file) = installed.share() else { continue };
             for key in &self.keys {
                 let newest = installed.newest(installed.hash(key.as_key()), key.as_key()).unwrap();
-                let version = newest
-                    .and_then(|record| file.version_at(file.record(record.offset).unwrap(), kept.cut.length).unwrap());
+                let version = newest.and_then(|record| {
+                    file.version_at(file.record(record.offset()).unwrap(), kept.cut.length).unwrap()
+                });
                 let stored = version.and_then(|record| record.stored().unwrap());
                 assert!(stored.is_none_or(|it| it.value_type == content(it.value, it.revision).value_type));
                 let found = stored.map(|stored| (stored.value.to_vec(), stored.revision));

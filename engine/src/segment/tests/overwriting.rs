@@ -129,12 +129,13 @@ fn new_generation_updates_in_place_until_cut() {
 }
 
 #[test]
-fn image_totals_reflect_in_place_updates() {
+fn update_in_place_makes_the_image_file_unusable() {
     let mut state = State::new();
     let _ = refresh_at(&state.segment, None).unwrap();
     assert_eq!(state.write_all(100), 0, "an image alone does not freeze data");
     let cut = state.segment.freeze();
-    assert!(state.segment.has_image_for(&cut).unwrap());
+    assert!(!state.segment.has_image_for(&cut));
+    assert!(refresh_at(&state.segment, Some(&cut)).unwrap() && state.segment.has_image_for(&cut));
     // Copy the image as a checkpoint would, then write after the cut.
     let name = Place::image_name(SegmentId(0), cut.generation);
     let image = state.disk.read(&state.place.images.join(&name), u64::MAX).unwrap();
@@ -154,5 +155,5 @@ fn image_is_unusable_for_earlier_cut() {
     let cut = state.segment.freeze();
     state.write_all(100);
     let _ = refresh_at(&state.segment, None).unwrap();
-    assert!(!state.segment.has_image_for(&cut).unwrap());
+    assert!(!state.segment.has_image_for(&cut));
 }

@@ -6,6 +6,7 @@
 
 use crate::paxos::ReplicaId;
 use serde::{Deserialize, Serialize};
+use skink_engine::command::WriteKind;
 use skink_engine::engine::Headroom;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::position::Instance;
@@ -30,17 +31,22 @@ pub struct Resources {
     pub capacity: u64,
     /// The disk space for the writes in flight that it has admitted.
     pub admitted: u64,
-    /// The disk space for the largest write that it has recently refused.
+    /// The disk space for the largest write that has recently lacked it.
     pub refused: u64,
+    /// Whether waiting may increase its headroom.
+    pub can_reclaim: bool,
+    /// The size of its live records.
+    pub live_bytes: u64,
 }
 
 /// How far another member takes part in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Presence {
+pub enum Presence {
     /// It executes the log.
     Serving,
     /// It can be part of a quorum, but is blocked or without state.
     Connected,
+    /// It is unreachable or removed.
     Absent,
 }
 
@@ -105,6 +111,21 @@ impl Members {
         self.presence.keys().filter_map(|peer| Some(self.reports.get(peer)?.memory)).fold(own, Ord::min)
     }
 
+    /// Returns the live bytes of the peer that has executed most, if any has reported them.
+    pub(super) fn live_bytes(&self) -> Option<u64> {
+        let reports = self.presence.keys().filter_map(|peer| self.reports.get(peer));
+        reports.max_by_key(|report| report.executed).map(|report| report.live_bytes)
+    }
+
+    /// Returns whether a connected peer lacks `bytes` bytes for a kind of write, and may yet reclaim them.
+    pub(super) fn is_any_reclaiming(&self, kind: WriteKind, bytes: u64) -> bool {
+        let connected = self.presence.iter().filter(|(_, presence)| **presence != Presence::Absent);
+        let mut reports = connected.filter_map(|(peer, _)| self.reports.get(peer));
+        reports.any(|report| {
+            report.can_reclaim && report.headroom.after(self.written_after(report.executed)).get(kind) < bytes
+        })
+    }
+
     pub(super) fn add_sample(&mut self, sample: Sample) {
         while self.samples.pop_front_if(|oldest| oldest.at + LAG_WINDOW < sample.at).is_some() {}
         self.samples.push_back(sample);
@@ -140,29 +161,29 @@ impl Members {
         }
 
         let quorum = (self.count() / 2 + 1).min(disks.len());
-        let of_quorum = |bytes: fn(&Disk) -> u64| {
+        let of_quorum = |bytes: &dyn Fn(&Disk) -> u64| {
             let mut all: Vec<u64> = disks.iter().map(bytes).collect();
             all.sort_unstable();
             all[all.len() - quorum]
         };
-        let usual_capacity = of_quorum(|disk| disk.capacity).saturating_sub(margin);
+        let usual_capacity = of_quorum(&|disk| disk.capacity).saturating_sub(margin);
         outlook.is_own_disk_small = capacity < usual_capacity;
         // Without space for deletes, a member could never get out of the way.
-        let can_follow =
-            |disk: &&Disk| disk.is_serving_peer && disk.capacity >= usual_capacity && disk.measured.deletes > 0;
+        let can_follow = |disk: &&Disk| {
+            disk.is_serving_peer && disk.capacity >= usual_capacity && disk.measured.get(WriteKind::LogOnly) > 0
+        };
         let mut spared: Vec<&Disk> = disks.iter().filter(can_follow).collect();
 
-        let is_stopped =
-            of_quorum(|disk| disk.measured.writes) > margin && spared.iter().any(|disk| disk.measured.writes == 0);
+        let for_adding = |disk: &Disk| disk.measured.get(WriteKind::Add);
+        let is_stopped = of_quorum(&for_adding) > margin && spared.iter().any(|disk| for_adding(disk) == 0);
         self.stopped_since = is_stopped.then(|| self.stopped_since.unwrap_or(now));
         if self.stopped_since.is_some_and(|since| now >= since + RECLAIM_TIMEOUT) {
-            spared.retain(|disk| disk.measured.writes > 0);
+            spared.retain(|disk| for_adding(disk) > 0);
         }
 
-        let least = |bytes: fn(&Disk) -> u64| spared.iter().copied().map(bytes).fold(of_quorum(bytes), u64::min);
-        outlook.measured =
-            Headroom { writes: least(|it| it.measured.writes), deletes: least(|it| it.measured.deletes) };
-        outlook.settled = Headroom { writes: least(|it| it.settled.writes), deletes: least(|it| it.settled.deletes) };
+        let least = |bytes: &dyn Fn(&Disk) -> u64| spared.iter().copied().map(bytes).fold(of_quorum(bytes), u64::min);
+        outlook.measured = Headroom::from_fn(|kind| least(&|it| it.measured.get(kind)));
+        outlook.settled = Headroom::from_fn(|kind| least(&|it| it.settled.get(kind)));
         outlook
     }
 }

@@ -3,7 +3,7 @@
 use super::{Admission, Basis, Denial, Presence, Reservation, Resources};
 use crate::batch::Refusal;
 use crate::paxos::ReplicaId;
-use skink_engine::command::{Command, Context, Demand, Put, PutMode, StringCommand};
+use skink_engine::command::{Command, CommandError, Context, Demand, Put, PutMode, Reply, StringCommand, WriteKind};
 use skink_engine::engine::{Engine, EngineOptions, Headroom};
 use skink_engine::env::Open;
 use skink_engine::env::memory::MemoryBudget;
@@ -22,7 +22,9 @@ struct Bench {
 fn report(headroom: u64, capacity: u64) -> Resources {
     Resources {
         memory: MemoryBudget::UNLIMITED,
-        headroom: Headroom { writes: headroom * MIB, deletes: (headroom + 3) * MIB },
+        headroom: Headroom::from_fn(|kind| (headroom + if kind == WriteKind::Add { 0 } else { 3 }) * MIB),
+        can_reclaim: false,
+        live_bytes: 0,
         executed: Instance::ZERO,
         capacity: capacity * MIB,
         admitted: 0,
@@ -53,7 +55,10 @@ impl Bench {
 
     /// Returns the MiB of the largest draft that is admitted.
     fn largest_draft(&self) -> u64 {
-        (1..1000).take_while(|mib| self.admission.reserve_draft(mib * MIB, 0, false).is_ok()).last().unwrap_or(0)
+        (1..1000)
+            .take_while(|mib| self.admission.reserve_draft(mib * MIB, 0, WriteKind::Add).is_ok())
+            .last()
+            .unwrap_or(0)
     }
 
     fn reserve(&self, disk: u64, memory: u64, basis: Basis) -> Result<Reservation, Denial> {
@@ -76,34 +81,61 @@ fn write_must_fit_on_a_quorum_and_on_members_of_equal_capacity() {
 fn member_that_reclaims_nothing_stops_the_quorum_only_for_a_while() {
     let bench = Bench::new([report(50, 1000), report(0, 1000)]);
     assert_eq!(bench.largest_draft(), 0);
-    assert!(bench.admission.reserve_draft(MIB, 0, true).is_ok(), "deletes go on");
+    assert!(bench.admission.reserve_draft(MIB, 0, WriteKind::Remove).is_ok(), "deletes go on");
     bench.clock.advance(15_000);
     assert_eq!(bench.largest_draft(), 50);
 }
 
 #[test]
-fn long_take_leaves_the_space_to_compact_the_largest_segment() {
-    // The peers accept only deletes, and have 3 MiB for them.
-    let bench = Bench::new([report(0, 1000); 2]);
-    let reserve = |disk, is_take| {
-        let demand = Demand { disk, only_deletes: true, is_take, ..Demand::default() };
-        bench.admission.reserve(demand, Basis::Measured, Vec::new()).map(drop)
+fn writes_that_free_space_wait_while_a_member_reclaims_some() {
+    let verdicts = |can_reclaim| {
+        let bench = Bench::new([Resources { can_reclaim, ..report(0, 1000) }; 2]);
+        WriteKind::ALL.map(|kind| {
+            let demand = Demand { disk: 4 * MIB, kind, ..Demand::default() };
+            let plain = bench.admission.reserve(demand, Basis::Measured, Vec::new()).err().unwrap();
+            assert_eq!(
+                plain == Denial::Wait,
+                bench.admission.reserve_draft(4 * MIB, 0, kind).err() == Some(Denial::Wait)
+            );
+            plain == Denial::Wait
+        })
     };
-    assert_eq!(reserve(MIB, true), Ok(()));
+    assert_eq!(verdicts(true), [true, true, true, false]);
+    assert_eq!(verdicts(false), [false; 4]);
+}
 
-    // Compacting this value's segment takes more than that.
-    let context = Context { revision: Instance::ZERO.next().revision(0), now_ms: 0, max_value_len: 2 << 20 };
-    let put = Put::new(PutMode::Upsert, "k", vec![0; 2 << 20]).into();
-    bench.admission.engine.store().execute(&put, context).unwrap();
-    assert!(matches!(reserve(MIB, true), Err(Denial::Refused(Refusal::DiskFull(_)))));
-    assert_eq!(reserve(MIB, false), Ok(()), "other deletes go on");
-    assert_eq!(reserve(1000, true), Ok(()), "so do short jobs");
+#[test]
+fn write_whose_key_has_grown_fails_only_if_space_is_short() {
+    let append = Command::from(StringCommand::Append { key: "k".into(), bytes: "x".into() });
+    let run = |headroom| {
+        let admission = Bench::new([report(headroom, 1000); 2]).admission;
+        let reserve = || {
+            let (demand, growth) = admission.estimate(&append, append.size());
+            admission.reserve(demand, Basis::Estimated, growth)
+        };
+        let (mut limited, mut batch) = (append.clone(), None);
+        reserve().unwrap().add_to_batch(&mut limited, 1, &mut batch);
+        let execute = |command: &Command, index| {
+            let context =
+                Context { revision: Instance::ZERO.next().revision(index), now_ms: 0, max_value_len: 2 << 20 };
+            admission.engine.store().execute(command, context).unwrap()
+        };
+        // Another replica has admitted this write at the same time.
+        execute(&Put::new(PutMode::Upsert, "k", vec![0; 1 << 20]).into(), 0);
+        let reply = execute(&limited, 1);
+        batch.unwrap().end(&Ok(vec![reply.clone()]));
+        (reply, admission.engine.store().size_of(b"k"[..].into()).value_len, reserve().err())
+    };
+    assert_eq!(run(900), (Reply::Integer((1 << 20) + 1), (1 << 20) + 1, None));
+    let (reply, len, retry) = run(2);
+    assert!(matches!(reply, Reply::Failed(CommandError::OverReservation { .. })), "{reply:?}");
+    assert_eq!((len, retry), (1 << 20, Some(Denial::Evaluate)));
 }
 
 #[test]
 fn writes_count_until_the_peers_have_executed_them() {
     let bench = Bench::new([report(10, 100), Resources { admitted: 2 * MIB, ..report(10, 100) }]);
-    let reservation = bench.admission.reserve_draft(MIB, 0, false).unwrap();
+    let reservation = bench.admission.reserve_draft(MIB, 0, WriteKind::Add).unwrap();
     assert_eq!((bench.admission.take_report().unwrap().admitted, bench.largest_draft()), (MIB, 7));
 
     let executed = Instance::ZERO.next();

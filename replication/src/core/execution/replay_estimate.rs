@@ -103,7 +103,8 @@ mod tests {
     fn percent(digests_of: impl Fn(u32) -> Digests) -> u64 {
         let (mut estimate, id) = (ReplayEstimate::new(), BatchId { proxy: 1, incarnation: 1, sequence: 1 });
         for batch in 0..1000 {
-            let content = Content::Commands { payload_len: 0, payload_crc: 0, digests: digests_of(batch) };
+            let content =
+                Content::Commands { payload_len: 0, payload_crc: 0, max_written: 0, digests: digests_of(batch) };
             estimate.add(&Header { id, time_ms: 0, content }, 600, 0);
         }
         estimate.longest().as_nanos() as u64 * 100 / (1000 * (BATCH_NS + 600 * COMMAND_NS))

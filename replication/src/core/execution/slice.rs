@@ -1,7 +1,8 @@
 //! One time slice of in-order execution.
 //!
 //! A batch whose payload is missing, or that hits a full disk, blocks all later batches. After a full disk the batch
-//! resumes at the command that failed: each command is executed completely or not at all.
+//! resumes at the command that failed: each command is executed completely or not at all. If compaction can prevent
+//! that, the batch [waits](super::space) before it begins.
 //!
 //! Batches go to the [worker pool](super::workers) if there is one. This thread executes the other log entries, batches
 //! that were partially executed out of order, and everything while a multi-key read is in progress.
@@ -217,6 +218,7 @@ impl Execution {
     ) -> Result<bool, Fault> {
         let mut current = match self.current.take() {
             Some(current) => current,
+            None if !self.has_space_for(cx, ordering, batch) => return Ok(false),
             None => match self.take_commands(cx, ordering, batch, reader)? {
                 Some((commands, waiter)) => Current { commands, replies: Vec::new(), waiter },
                 None => return Ok(false),
@@ -238,6 +240,18 @@ impl Execution {
             cx.emit(waiter.reply.executed(replies));
         }
         Ok(true)
+    }
+
+    /// Returns whether a batch may begin, rather than wait for compaction (S6).
+    #[inline]
+    fn has_space_for(&mut self, cx: &Context, ordering: &Ordering, batch: &Batch<'_>) -> bool {
+        let max_written = batch.header.max_written();
+        if self.space.take(cx, max_written) {
+            return true;
+        }
+        // Waiting is useless unless a checkpoint is possible.
+        let may_cut = self.is_in_order() && self.executed() >= ordering.configuration().start();
+        !may_cut || self.space.renew(cx, max_written)
     }
 
     /// Like `execute_batch`, for the remaining commands of a batch that was partially executed out of order.
@@ -379,6 +393,13 @@ impl Execution {
                 break;
             }
             let batch = Batch { instance, header: &header, payload };
+            let has_space = match index {
+                0 => self.has_space_for(cx, ordering, &batch),
+                _ => self.space.take(cx, header.max_written()) || self.last_out_of_order > self.executed(),
+            };
+            if !has_space {
+                break;
+            }
             let Some((commands, waiter)) = self.take_commands(cx, ordering, &batch, reader)? else { break };
             let (time_ms, _) = ahead.deliver(instance, &header);
             count += commands.len() as u64;

@@ -201,13 +201,7 @@ impl Ordering {
             // The incarnation is stored later, in one write with the fast-forward.
             true if is_deferred => Some(catalog.incarnation_after(used)?),
             true => Some(catalog.next_incarnation(used)?),
-            false => {
-                // Storing an incarnation would sync the folder. Sync it anyway: the last run may have ended before a
-                // fast-forward's directory entry was durable.
-                let folder = engine.directory().catalog();
-                engine.environment().disk.sync_folder(&folder).map_err(Fault::sync(&folder))?;
-                None
-            }
+            false => None,
         };
         let mut divergence = DivergenceDetector::default();
         divergence.adopt(metadata.map(|it| it.history).unwrap_or_default());

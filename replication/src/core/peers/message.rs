@@ -29,7 +29,7 @@ use bytes::Bytes;
 use handoff::Handoff;
 use serde::{Deserialize, Serialize};
 use skink_engine::command;
-use skink_engine::key::Generation;
+use skink_engine::key::{FileId, Generation};
 use skink_engine::position::Instance;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,8 +144,12 @@ pub enum SegmentCopy {
 pub struct SegmentPart {
     /// The file's generation at the sender.
     pub generation: Generation,
+    /// Its id, which the copy keeps.
+    pub file: FileId,
     /// Its length in the sender's checkpoint, in bytes.
     pub length: u64,
+    /// The sum that the pointers to its newest records must have.
+    pub pointer_sum: u64,
     /// The byte offset of the part.
     pub offset: u64,
     /// The bytes.

@@ -27,5 +27,12 @@ fn read(cx: &Context, instance: Instance, segment: SegmentId, offset: u64) -> Re
     let Some(checkpoint) = cx.engine.checkpoints().checkpoint_at(instance)? else { return Ok(None) };
     let bytes = checkpoint.read(segment, offset, PART_LEN)?.into();
     let cut = checkpoint.manifest().segments[segment.index()];
-    Ok(Some(SegmentPart { generation: cut.generation, length: cut.length, offset, bytes }))
+    Ok(Some(SegmentPart {
+        generation: cut.generation,
+        file: cut.file,
+        length: cut.length,
+        pointer_sum: cut.pointer_sum,
+        offset,
+        bytes,
+    }))
 }

@@ -9,6 +9,8 @@
 //!                   hand-off, checkpoint transfer, full disk or removal
 //! ```
 //!
+//! After a start, the replica also waits for its [first contact](super::first_contact) with the other members.
+//!
 //! Lag and unreachable peers do not end readiness. Whatever was decided after the target is on a quorum, and so on
 //! another replica than the one that is taken away.
 

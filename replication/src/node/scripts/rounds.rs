@@ -402,7 +402,8 @@ impl Rounds {
             next => next,
         };
 
-        let batch = round_batch(cx, ordering, guard, results.transactions, results.encoded);
+        let mut batch = round_batch(cx, ordering, guard, results.transactions, results.encoded);
+        batch.content.set_max_written(results.reservation.as_ref().map_or(0, Reservation::max_written));
         let proposed = Proposed { submissions, calls: results.calls, outcome: Arc::default(), at: cx.elapsed() };
         let reply = proposed.batch_reply(results.reservation);
         self.proposed = Some(proposed);

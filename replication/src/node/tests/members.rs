@@ -367,7 +367,9 @@ fn new_disk_never_reuses_old_batch_ids() {
     cluster.start_empty(3, 1);
     cluster.check_equal(&[1, 2, 3]);
     let engine = &cluster.node(3).core.cx.engine;
-    engine.environment().disk.remove_file(&engine.directory().catalog().join("facts")).unwrap();
+    for name in ["facts", "facts.copy"] {
+        engine.environment().disk.remove_file(&engine.directory().catalog().join(name)).unwrap();
+    }
     cluster.kill(3);
     cluster.start(3);
     let node = cluster.node(3);

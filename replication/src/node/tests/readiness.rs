@@ -3,12 +3,61 @@
 use super::cluster::Cluster;
 use super::handoff::{busy, report, write};
 use super::handoff_faults::begun;
+use crate::constants::timeouts::FIRST_CONTACT_TIMEOUT;
 use crate::core::peers::message::PeerMessage;
 use crate::core::peers::message::handoff::Handoff;
 use crate::recovery::RecoveryMode;
 
 fn until_all_are_ready(cluster: &mut Cluster) {
     cluster.until("all are ready", |cluster| (1..=3).all(|number| cluster.node(number).is_ready()));
+}
+
+/// Restarts replica 3 without a link to replica 2, and gives it ample time to catch up.
+fn restarted_with_a_broken_link() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    until_all_are_ready(&mut cluster);
+    cluster.kill(3);
+    cluster.apart = Some((2, 3));
+    cluster.start(3);
+    cluster.put(3, "key");
+    cluster.run(300);
+    cluster
+}
+
+#[test]
+fn restarted_replica_is_not_ready_until_it_reaches_what_its_peers_reach() {
+    let mut cluster = restarted_with_a_broken_link();
+    assert!(cluster.node(3).is_serving() && !cluster.node(3).is_ready());
+    assert!(cluster.node(2).is_ready(), "its link broke after its start");
+    cluster.apart = None;
+    until_all_are_ready(&mut cluster);
+    cluster.apart = Some((2, 3));
+    cluster.run(300);
+    assert!(cluster.node(3).is_ready() && cluster.node(3).unreached_member().is_none());
+}
+
+#[test]
+fn member_that_is_down_does_not_delay_readiness() {
+    let mut cluster = restarted_with_a_broken_link();
+    cluster.kill(2);
+    cluster.until("it is ready", |cluster| cluster.node(3).is_ready());
+    assert_eq!(cluster.node(3).unreached_member(), None);
+}
+
+#[test]
+#[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
+fn link_that_stays_broken_ends_in_readiness_with_an_alarm() {
+    let mut cluster = restarted_with_a_broken_link();
+    let timeout = cluster.node(3).core.cx.options.ticks(FIRST_CONTACT_TIMEOUT);
+    while cluster.node(3).core.cx.now < timeout {
+        assert!(!cluster.node(3).is_ready());
+        cluster.tick();
+    }
+    cluster.until("it is ready", |cluster| cluster.node(3).is_ready());
+    assert!(cluster.node(3).unreached_member().unwrap().contains("replica 2"));
+    cluster.apart = None;
+    cluster.until("the alarm ends", |cluster| cluster.node(3).unreached_member().is_none());
+    assert!(cluster.node(3).is_ready());
 }
 
 #[test]

@@ -223,6 +223,11 @@ fn damage_at_all_replicas_heals_from_an_older_shared_checkpoint() {
     let keys: Vec<String> = (0..6).map(|number| format!("later/{number}")).collect();
     for (key, number) in keys.iter().zip((1..=3).cycle()) {
         cut_locally(&mut cluster, number, key);
+        // A restart must not forget which checkpoint is shared.
+        cluster.kill(number);
+        cluster.heal();
+        cluster
+            .until("all serve", |cluster| cluster.leader().is_some() && (1..=3).all(|number| cluster.serves(number)));
     }
     for number in 1..=3 {
         let points = restart_points(&mut cluster, number);

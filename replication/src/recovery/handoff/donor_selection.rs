@@ -188,7 +188,8 @@ impl Recovery {
         true
     }
 
-    /// Looks for a donor if the backlog is large. Called in ticks without an active hand-off or donor request.
+    /// Looks for a donor if the backlog is large, or a checkpoint does not fit. Called in ticks without an active
+    /// hand-off or donor request.
     pub(super) fn seek_donor_if_behind(&mut self, core: &mut Core) {
         let (now, waiting, lag) = (core.cx.now, core.execution.backlog().lag(), core.cx.options.handoff.lag);
         if waiting < lag {
@@ -200,6 +201,12 @@ impl Recovery {
         }
         if core.ordering.is_new() || is_far && core.ordering.batches.len() == 0 && core.execution.is_in_order() {
             if let Some(peer) = self.search.next_peer(&core.cx.peers) {
+                self.ask_donor(core, peer, Trigger::Behind);
+            }
+        } else if self.download.lacks_disk_space(core) && !core.ordering.leads() {
+            // A hand-off needs space only for what has changed, so it may fit where a full checkpoint does not. The
+            // batches in flight could not be answered without it either.
+            if let Some(peer) = self.search.next_serving(&core.cx.peers) {
                 self.ask_donor(core, peer, Trigger::Behind);
             }
         } else if is_far && now >= self.held_batches.not_before && self.is_worth_holding(core) {

@@ -228,5 +228,5 @@ fn repeated_rebuilds_keep_at_most_two_copies_and_delete_none() {
     assert!(member.start().unwrap_err().to_string().contains("replace the disk"));
     assert!(member.copies().iter().map(|copy| member.files(copy)).eq(kept));
     Directory::at(root()).remove_old_copies(&member.environment).unwrap();
-    assert_eq!(member.disk.list(&root().join("catalog")).unwrap(), ["facts"]);
+    assert_eq!(member.disk.list(&root().join("catalog")).unwrap(), ["facts", "facts.copy"]);
 }

@@ -61,6 +61,8 @@ impl<'a> OutOfOrder<'a> {
     pub(super) fn is_allowed(&self) -> bool {
         self.core.is_behind()
             && self.core.execution.may_leave_order()
+            // S6: no checkpoint is possible until the replay has caught up.
+            && (self.core.execution.has_ample_space() || !self.core.execution.is_in_order())
             && !self.phase.is_seeking_donor()
             && self.phase.handoff().is_none_or(ActiveHandoff::has_settings)
     }

@@ -10,16 +10,31 @@ const MAX_STEP: Duration = Duration::from_secs(60);
 pub(super) struct SpaceWatch {
     due: Instant,
     step: Duration,
+    /// Whether a file has been compacted for lack of space since the last check.
+    has_compacted: bool,
 }
 
 impl SpaceWatch {
     pub(super) fn new(now: Instant) -> SpaceWatch {
-        SpaceWatch { due: now, step: STEP }
+        SpaceWatch { due: now, step: STEP, has_compacted: false }
     }
 
-    /// Ends the backoff, because a compaction has replaced a file that the next checkpoint will free.
-    pub(super) fn note_compaction(&mut self, now: Instant) {
+    /// Ends the backoff, because the next checkpoint may free what the last one could not.
+    pub(super) fn end_backoff(&mut self, now: Instant) {
         (self.step, self.due) = (STEP, self.due.min(now + STEP));
+    }
+
+    /// Notes that a compaction has replaced a file, which the next checkpoint will free.
+    pub(super) fn note_compaction(&mut self, now: Instant) {
+        self.end_backoff(now);
+        self.has_compacted = true;
+    }
+
+    /// Notes that maintenance has no work. After a compaction, it may be waiting for the space of the old file.
+    pub(super) fn note_idle(&mut self, now: Instant) {
+        if self.has_compacted {
+            self.due = now;
+        }
     }
 
     /// Returns whether to request a checkpoint. Calls `wants_space` only if a check is due, and backs off while the
@@ -29,6 +44,7 @@ impl SpaceWatch {
             return false;
         }
         let is_wanted = wants_space();
+        self.has_compacted = false;
         self.step = if is_wanted { (2 * self.step).min(MAX_STEP) } else { STEP };
         self.due = now + self.step;
         is_wanted

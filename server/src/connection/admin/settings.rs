@@ -12,7 +12,7 @@ use crate::proxy::{Completion, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{
-    Action, Command, Notifications, Pattern, Reply, Settings, ShardChange, SplitId, SplitStep,
+    Action, Command, Notifications, Pattern, Reply, Settings, ShardChange, SplitId, SplitStep, WriteKind,
 };
 use skink_replication::batch::Refusal;
 use skink_replication::node::ReadSet;
@@ -92,7 +92,7 @@ async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<()
     if read_settings(replica).await.map_err(|refusal| refusal_text(&refusal))?.notifications == flags {
         return Ok(());
     }
-    replica.admit(false).map_err(|refusal| refusal_text(&refusal))?;
+    replica.admit(WriteKind::Add).map_err(|refusal| refusal_text(&refusal))?;
     write(context, Action::SetNotifications(flags)).await
 }
 
@@ -101,7 +101,7 @@ async fn write_shard_change(context: &ThreadContext, step: SplitStep, split: Spl
     let replica = &context.server.replica;
     let last_ended = read_settings(replica).await.map_err(|refusal| refusal_text(&refusal))?.ended_splits.last();
     // A split is a way out of a full disk, so it may use the reserve, as deletions do.
-    replica.admit(true).map_err(|refusal| refusal_text(&refusal))?;
+    replica.admit(WriteKind::LogOnly).map_err(|refusal| refusal_text(&refusal))?;
     write(context, Action::ChangeShard(ShardChange { step, split, last_ended })).await
 }
 

@@ -9,7 +9,7 @@
 //! from freeing space, so on a nearly full disk each page has its own. Cursors are valid in any cut, and go through one
 //! segment after the other, which leaves whole segments to compact early.
 
-use crate::config::timeouts::{ADMISSION_CHECK_INTERVAL, RECLAIM_TIMEOUT};
+use crate::config::timeouts::{ADMISSION_CHECK_INTERVAL, THROTTLE_TIMEOUT};
 use crate::connection::ThreadContext;
 use crate::connection::admin::audit;
 use crate::connection::drain::Stage;
@@ -19,7 +19,7 @@ use crate::proxy::errors::{check_active, command_error_text, refusal_text, repor
 use crate::proxy::{Completion, Mailbox};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError, Demand, KeyspaceCommand, MAX_EFFECTS, Reply, View};
+use skink_engine::command::{Command, CommandError, KeyspaceCommand, MAX_EFFECTS, Reply, View};
 use skink_engine::engine::{PinnedCut, Store};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{Space, record_len};
@@ -45,7 +45,7 @@ pub(crate) fn needs_steps(store: &Store, database: Space) -> bool {
 /// Returns the operation that deletes all keys that a database has when it is first polled.
 pub(crate) fn in_steps(context: &Rc<ThreadContext>, database: Space, actor: Actor, stopwatch: Stopwatch) -> Operation {
     let context = Rc::clone(context);
-    let mut flush = Flush { context, database, stopwatch, cut: None, spares_compaction: true, has_deleted: false };
+    let mut flush = Flush { context, database, stopwatch, cut: None, has_deleted: false };
     Box::pin(async move {
         OperationResult::Frame(match flush.run(actor).await {
             Ok(()) => Frame::OK,
@@ -63,9 +63,6 @@ struct Flush {
     database: Space,
     stopwatch: Stopwatch,
     cut: Option<PinnedCut>,
-    /// Whether steps leave the space to compact any segment. If that frees nothing, they go on until only the part of
-    /// the reserve is left that sweeps leave too.
-    spares_compaction: bool,
     /// Whether a step may have been executed.
     has_deleted: bool,
 }
@@ -151,26 +148,17 @@ impl Flush {
     async fn admit(&mut self, step: &Command, size: usize) -> Result<Reservation, Refusal> {
         let (replica, clock) = (&self.context.server.replica, &self.context.request_clock);
         let (demand, _) = replica.admission().estimate(step, size);
-        let mut deadline = clock.now() + RECLAIM_TIMEOUT;
+        let deadline = clock.now() + THROTTLE_TIMEOUT;
         loop {
             if self.context.drain.stage() != Stage::Serving {
                 return Err(Refusal::ShuttingDown);
             }
-            let mut margin = 0;
             if replica.admission().is_nearly_full() {
                 self.cut = None;
-                let disk = replica.engine().disk_space();
-                margin =
-                    if self.spares_compaction { disk.headroom_to_compact() } else { disk.disk_space_reserve() / 4 };
             }
-            let demand = Demand { disk: demand.disk + margin, ..demand };
             match replica.reserve(demand, Basis::Measured, KeyGrowth::new()) {
                 Ok(reservation) => return Ok(reservation),
-                Err(_) if clock.now() < deadline => tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await,
-                Err(_) if margin > 0 && self.spares_compaction => {
-                    self.spares_compaction = false;
-                    deadline += RECLAIM_TIMEOUT;
-                }
+                Err(Denial::Wait) if clock.now() < deadline => tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await,
                 Err(Denial::Refused(refusal)) => return Err(refusal),
                 Err(Denial::Wait | Denial::Evaluate) => return Err(operation::admission_timeout()),
             }

@@ -29,6 +29,7 @@ use crate::script::call::{Body, Step};
 use crate::statement::Search;
 use skink_engine::command::{
     Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition, StringCommand,
+    WriteKind,
 };
 use skink_engine::env::memory::{self, Purpose};
 use skink_replication::batch::admission::{Basis, Denial};
@@ -112,7 +113,7 @@ impl Router<'_> {
             return;
         }
         // Even a call that only reads takes space in the WAL.
-        match self.context.server.replica.admit(true) {
+        match self.context.server.replica.admit(WriteKind::LogOnly) {
             Ok(()) => self.scripts.push(&self.context.server, self.pipeline, self.auth, body, watched),
             Err(refusal) => self.pipeline.error(refusal_text(&refusal)),
         }

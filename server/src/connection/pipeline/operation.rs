@@ -163,7 +163,7 @@ pub(crate) fn await_routing(context: &Rc<ThreadContext>, command: Command, shape
     })
 }
 
-/// Holds back a write until the writes in flight leave it enough disk space and memory.
+/// Holds back a write until the writes in flight, or a compaction, leave it enough disk space and memory.
 pub(crate) fn await_admission(
     context: &Rc<ThreadContext>,
     demand: skink_engine::command::Demand,
@@ -188,8 +188,8 @@ pub(crate) fn await_admission(
 /// Returns the refusal of a write that has waited too long for admission.
 pub(crate) fn admission_timeout() -> Refusal {
     Refusal::Unavailable(
-        "earlier writes still hold the disk space or memory that this one needs; the request was not executed, try \
-         again later"
+        "earlier writes or a compaction still hold the disk space or memory that this write needs; the request was \
+         not executed, try again later"
             .into(),
     )
 }

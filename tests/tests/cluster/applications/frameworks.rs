@@ -7,6 +7,7 @@ use super::EXAMPLES;
 use super::program::Program;
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, others};
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::tools::{node_with_redis_clients as node, python_with_redis_py as python};
 use skink_tests::{Cluster, LiveImport, RedisServer, Watchdog, server};
 use std::process::Command;
@@ -81,6 +82,38 @@ fn bullmq_trims_a_backlog_and_adds_a_wide_flow() {
     let _watchdog = Watchdog::minutes(10, "bullmq_trims_a_backlog_and_adds_a_wide_flow");
     let cluster = Cluster::start(&[]);
     start(node().arg("bullmq_backlog.js"), &urls(&cluster).join(" ")).finish();
+    cluster.finish();
+}
+
+/// Starts a cluster whose disks have space for about 40 MiB of data.
+fn start_on_small_disks() -> ([SmallDisk; 3], Cluster) {
+    let disks = [64; 3].map(SmallDisk::mount);
+    let options = ["--segments", "32", "--log-file-mb", "8", "--max-value-mb", "2"];
+    let cluster = Cluster::start_on(&options, |_, replica| disks[replica - 1].path("data"));
+    (disks, cluster)
+}
+
+#[test]
+#[ignore = "runs alone, and needs root, Node and npm"]
+fn bullmq_works_off_a_backlog_that_fills_the_disks() {
+    let _watchdog = Watchdog::minutes(10, "bullmq_works_off_a_backlog_that_fills_the_disks");
+    let (_disks, cluster) = start_on_small_disks();
+    start(node().arg("bullmq_full_disk.js"), &urls(&cluster).join(" ")).finish();
+    cluster.finish();
+}
+
+#[test]
+#[ignore = "runs alone, and needs root, Ruby and Sidekiq"]
+fn sidekiq_works_off_a_backlog_that_fills_the_disks() {
+    let _watchdog = Watchdog::minutes(10, "sidekiq_works_off_a_backlog_that_fills_the_disks");
+    let (_disks, cluster) = start_on_small_disks();
+    let (urls, runs) = (urls(&cluster), cluster.folder().join("runs"));
+    let ruby = |url: &str, arguments| start(Command::new("ruby").env("REDIS_URL", url).env("RUNS", &runs), arguments);
+    let mut producer = ruby(&urls[0], "sidekiq_full_disk.rb");
+    assert_eq!(producer.next().as_deref(), Some("full"));
+    let worker = ruby(&urls[1], "-S sidekiq --require ./sidekiq_full_disk.rb");
+    producer.finish();
+    drop(worker);
     cluster.finish();
 }
 

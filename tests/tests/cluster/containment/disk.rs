@@ -7,11 +7,11 @@ use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::request;
 use skink_tests::{Cluster, Watchdog};
 
-const OPTIONS: &[&str] = &["--segments", "32", "--log-file-mb", "8", "--max-value-mb", "2"];
+pub(super) const OPTIONS: &[&str] = &["--segments", "32", "--log-file-mb", "8", "--max-value-mb", "2"];
 /// About 40 MiB of this are left for data.
-const DISK_MB: u32 = 64;
+pub(super) const DISK_MB: u32 = 64;
 
-fn start(mb: [u32; 3]) -> ([SmallDisk; 3], Cluster) {
+pub(super) fn start(mb: [u32; 3]) -> ([SmallDisk; 3], Cluster) {
     let disks = mb.map(SmallDisk::mount);
     let cluster = Cluster::start_on(OPTIONS, |_, replica| disks[replica - 1].path("data"));
     (disks, cluster)

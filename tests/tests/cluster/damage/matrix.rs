@@ -3,15 +3,13 @@
 //! By default, a random sample runs. `SKINK_DAMAGE=all` selects all cases, and any other value those whose names
 //! contain it.
 
-use super::{
-    OPTIONS, Supervisor, files, fill, has_all_keys, is_ready, rebuild_by_hand, repairs, save_everywhere,
-    with_stale_reads,
-};
+use super::{OPTIONS, Supervisor, files, fill, has_all_keys, is_ready, repairs, save_everywhere, with_stale_reads};
 use crate::load::{Load, Progress};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Cluster, Watchdog, seed, server};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -63,6 +61,11 @@ impl Kind {
         Kind::Format,
     ];
 
+    /// Reads the files of this kind in a data directory.
+    fn contents(self, data: &Path) -> Vec<(Vec<u8>, PathBuf)> {
+        self.files(data).into_iter().filter_map(|path| Some((fs::read(&path).ok()?, path))).collect()
+    }
+
     /// Returns the files of this kind in a data directory.
     fn files(self, data: &Path) -> Vec<PathBuf> {
         let manifests = files(&data.join("checkpoints")).into_iter().filter(|file| file.ends_with("MANIFEST"));
@@ -78,10 +81,10 @@ impl Kind {
             Kind::Watermark => (data.join("catalog"), "watermark"),
             Kind::History => (data.join("history"), ""),
             Kind::Archive => (data.join("archive"), ".wal"),
-            Kind::Catalog => (data.join("catalog"), "facts"),
+            Kind::Catalog => return ["facts", "facts.copy"].map(|name| data.join("catalog").join(name)).into(),
             Kind::Label => return vec![data.join("LABEL")],
             Kind::Holds => return vec![data.join("HOLDS")],
-            Kind::Format => return vec![data.join("FORMAT")],
+            Kind::Format => return vec![data.join("FORMAT"), data.join("FORMAT.copy")],
         };
         let is_meant = |file: &PathBuf| {
             let name = file.file_name().unwrap().to_string_lossy();
@@ -97,6 +100,38 @@ enum Damage {
     Zero,
     Truncate,
     Delete,
+    /// A block gets another block of a file of the same kind, as that is now or was earlier.
+    Misdirect,
+    /// A block has its earlier contents again, or zeros if it is new.
+    Lose,
+    /// The disk reports an error for a block.
+    Unreadable,
+}
+
+impl Damage {
+    const ALL: [Damage; 7] = [
+        Damage::Flip,
+        Damage::Zero,
+        Damage::Truncate,
+        Damage::Delete,
+        Damage::Misdirect,
+        Damage::Lose,
+        Damage::Unreadable,
+    ];
+}
+
+/// The damaged replica's files.
+struct Target {
+    data: PathBuf,
+    /// The files of the case's kind, as they were before the last writes.
+    earlier: Vec<(Vec<u8>, PathBuf)>,
+    /// Its own disk, if the case needs one.
+    disk: Option<SmallDisk>,
+}
+
+/// Returns the block that starts at an offset, padded with zeros to `len` bytes.
+fn block_of(bytes: &[u8], start: usize, len: usize) -> Vec<u8> {
+    bytes.iter().copied().skip(start).chain(std::iter::repeat(0)).take(len).collect()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,11 +154,13 @@ impl Case {
         for kind in Kind::ALL {
             // All hard links share the contents, so only a deletion can affect just one.
             let is_link = matches!(kind, Kind::CurrentLink | Kind::CheckpointLink);
-            let damages = [Damage::Flip, Damage::Zero, Damage::Truncate, Damage::Delete];
-            for damage in damages.into_iter().filter(|damage| !is_link || *damage == Damage::Delete) {
+            for damage in Damage::ALL.into_iter().filter(|damage| !is_link || *damage == Damage::Delete) {
                 cases.extend([Moment::Offline, Moment::Serving].map(|moment| Case { kind, damage, moment }));
             }
         }
+        // A running replica has its files in the cache.
+        let is_possible = |case: &Case| case.moment == Moment::Offline && SmallDisk::has_checksums();
+        cases.retain(|case| case.damage != Damage::Unreadable || is_possible(case));
         cases
     }
 
@@ -133,17 +170,30 @@ impl Case {
 
     /// Damages a file at a random byte that is not zero, because zeros are mostly padding and preallocated space.
     /// Returns `None` if there is no such file now.
-    fn try_damage(self, data: &Path, random: &mut StdRng) -> Option<()> {
-        let contents = self.kind.files(data).into_iter().filter_map(|path| Some((fs::read(&path).ok()?, path)));
-        let contents: Vec<(Vec<u8>, PathBuf)> = contents.collect();
+    fn try_damage(self, target: &Target, random: &mut StdRng) -> Option<()> {
+        let (data, contents) = (&target.data, self.kind.contents(&target.data));
         let used = |bytes: &[u8]| (0..bytes.len()).filter(|at| bytes[*at] != 0).collect::<Vec<usize>>();
         let (bytes, path) = contents.choose_weighted(random, |(bytes, _)| used(bytes).len()).ok()?;
-        let at = *used(bytes).choose(random)?;
+        let earlier = target.earlier.iter().find(|(_, other)| other == path).map_or(&[][..], |(bytes, _)| bytes);
+        let is_changed = |at: &usize| self.damage == Damage::Lose && earlier.get(*at) != Some(&bytes[*at]);
+        let changed: Vec<usize> = used(bytes).into_iter().filter(is_changed).collect();
+        let at = changed.choose(random).copied().or_else(|| used(bytes).choose(random).copied())?;
         let (file, block) = (fs::File::options().write(true).open(path).ok()?, at / BLOCK_LEN * BLOCK_LEN);
         eprintln!("{}: {} at {at}", self.name(), path.display());
+        let replace_block = |source: &[u8], start: usize| {
+            file.write_all_at(&block_of(source, start, BLOCK_LEN.min(bytes.len() - block)), block as u64).ok()
+        };
         match self.damage {
             Damage::Flip => file.write_all_at(&[bytes[at] ^ 1 << random.random_range(0..8)], at as u64).ok(),
-            Damage::Zero => file.write_all_at(&vec![0; BLOCK_LEN.min(bytes.len() - block)], block as u64).ok(),
+            Damage::Zero => replace_block(&[], 0),
+            Damage::Lose => replace_block(if changed.is_empty() { &[] } else { earlier }, block),
+            Damage::Misdirect => {
+                let sources: Vec<&Vec<u8>> = contents.iter().chain(&target.earlier).map(|(bytes, _)| bytes).collect();
+                let source = sources.choose(random)?;
+                let any = used(source).choose(random)? / BLOCK_LEN * BLOCK_LEN;
+                replace_block(source, *[block, any].choose(random)?)
+            }
+            Damage::Unreadable => target.disk.as_ref().map(|disk| disk.make_unreadable(path, at)),
             Damage::Truncate => file.set_len(at as u64).ok(),
             Damage::Delete if self.kind == Kind::Segment => {
                 let mut links = files(data).into_iter().filter(|link| link.file_name() == path.file_name());
@@ -153,10 +203,10 @@ impl Case {
         }
     }
 
-    fn damage(self, data: &Path, random: &mut StdRng) {
+    fn damage(self, target: &Target, random: &mut StdRng) {
         let random = RefCell::new(random);
-        let is_done = || self.try_damage(data, &mut random.borrow_mut()).is_some();
-        wait_until("a file to damage", is_done, || format!("{:?}", files(data)));
+        let is_done = || self.try_damage(target, &mut random.borrow_mut()).is_some();
+        wait_until("a file to damage", is_done, || format!("{:?}", files(&target.data)));
     }
 }
 
@@ -169,18 +219,17 @@ enum Outcome {
     IndexRebuilt,
     SegmentRepaired,
     ReplicaRebuilt,
-    RebuiltByHand,
     Failed,
 }
 
-/// Supervises until the damaged replica serves everything again. Returns `false` if it keeps exiting.
-fn becomes_ready(cluster: &mut Cluster, supervisor: &mut Supervisor, damaged: usize, progress: &Progress) -> bool {
+/// Supervises until the damaged replica serves everything again.
+fn await_ready(cluster: &mut Cluster, supervisor: &mut Supervisor, damaged: usize, progress: &Progress) {
     let before = REPLICAS.map(|replica| progress.of(replica));
-    supervisor.try_until(cluster, "the damaged replica to serve", |cluster| {
+    supervisor.until(cluster, "the damaged replica to serve", |cluster| {
         REPLICAS.into_iter().all(|replica| progress.of(replica) >= before[replica - 1] + WRITES_PER_STEP)
             && is_ready(cluster, damaged)
             && has_all_keys(cluster, damaged)
-    })
+    });
 }
 
 /// No peer can repair the archive. A backup sets the corrupt part aside, as the scrubber would later, and succeeds.
@@ -193,9 +242,15 @@ fn check_archive(cluster: &mut Cluster, damaged: usize) {
 fn run(case: Case, seed: u64) -> Outcome {
     let mut random = StdRng::seed_from_u64(seed);
     let retention: &[&str] = if case.kind == Kind::Archive { &["--retention", "1h"] } else { &[] };
-    let mut cluster = Cluster::start(&[OPTIONS, retention].concat());
-    let (damaged, mut load) = (random.random_range(1..=3), Load::new(&cluster, 1, seed));
-    let (address, data) = (cluster.addresses().client(damaged), cluster.server(damaged).data().to_path_buf());
+    let (damaged, disk) =
+        (random.random_range(1..=3), (case.damage == Damage::Unreadable).then(SmallDisk::mount_with_checksums));
+    let mut target = Target { data: PathBuf::new(), earlier: Vec::new(), disk };
+    let mut cluster = Cluster::start_on(&[OPTIONS, retention].concat(), |folder, replica| match &target.disk {
+        Some(disk) if replica == damaged => disk.path("data"),
+        _ => folder.join(format!("data-{replica}")),
+    });
+    target.data = cluster.server(damaged).data().to_path_buf();
+    let (address, mut load) = (cluster.addresses().client(damaged), Load::new(&cluster, 1, seed));
     let mut supervisor = Supervisor::of(&[damaged]);
     fill(&cluster);
     load.during(|progress| progress.wait_for(&REPLICAS, WRITES_PER_STEP));
@@ -204,32 +259,23 @@ fn run(case: Case, seed: u64) -> Outcome {
         let reply = cluster.wire(damaged).say("CHECKPOINT HOLD 3600");
         assert!(!reply.starts_with('-'), "{reply}");
     }
-    let is_back = load.during(|progress| {
-        let is_back = with_stale_reads(&address, || {
+    load.during(|progress| {
+        with_stale_reads(&address, || {
+            progress.wait_for(&REPLICAS, WRITES_PER_STEP);
+            target.earlier = case.kind.contents(&target.data);
             progress.wait_for(&REPLICAS, WRITES_PER_STEP);
             if case.moment == Moment::Offline {
                 cluster.kill9(damaged);
             }
-            case.damage(&data, &mut random);
+            case.damage(&target, &mut random);
             if case.moment == Moment::Serving {
-                if !becomes_ready(&mut cluster, &mut supervisor, damaged, progress) {
-                    return false;
-                }
+                await_ready(&mut cluster, &mut supervisor, damaged, progress);
                 cluster.server_mut(damaged).kill9_if_alive();
             }
             progress.wait_for(&others(damaged), WRITES_PER_STEP);
-            becomes_ready(&mut cluster, &mut supervisor, damaged, progress)
+            await_ready(&mut cluster, &mut supervisor, damaged, progress);
         });
-        if !is_back {
-            assert!(matches!(case.kind, Kind::Catalog | Kind::Format), "the replica keeps exiting");
-            progress.wait_for(&others(damaged), WRITES_PER_STEP);
-            rebuild_by_hand(&mut cluster, damaged);
-        }
-        is_back
     });
-    if case.kind == Kind::Catalog && case.moment == Moment::Offline {
-        assert!(!is_back, "a member must not start without its catalog");
-    }
     if case.kind == Kind::Archive {
         check_archive(&mut cluster, damaged);
     }
@@ -243,7 +289,7 @@ fn run(case: Case, seed: u64) -> Outcome {
     let least = if case.kind == Kind::Archive { Outcome::ArchiveGap } else { Outcome::NoRepair };
     let repair = kinds.iter().find(|(kind, _)| needed(damaged, kind)).map_or(least, |(_, it)| *it);
     cluster.finish();
-    if is_back { repair } else { Outcome::RebuiltByHand }
+    repair
 }
 
 #[test]

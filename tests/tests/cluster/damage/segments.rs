@@ -8,6 +8,7 @@ use crate::load::Load;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::wire::request;
 use skink_tests::{Certificates, Cluster, Server, Watchdog, seed};
 use std::fs;
@@ -278,5 +279,55 @@ fn disk_that_keeps_corrupting_stops_its_replica() {
     assert_eq!(cluster.wire(2).insist_on("SET k v"), "+OK\\r\\n");
     rebuild_by_hand(&mut cluster, 1);
     assert!(has_all_keys(&cluster, 1));
+    cluster.finish();
+}
+
+/// The replica meets the error through a mapping, so the kernel ends it with SIGBUS.
+#[test]
+#[ignore = "needs root to mount a file system"]
+fn read_error_ends_a_replica_at_most_once() {
+    let _watchdog = Watchdog::minutes(5, "read_error_ends_a_replica_at_most_once");
+    let disk = SmallDisk::mount_with_checksums();
+    let mut cluster = Cluster::start_on(OPTIONS, |folder, replica| match replica {
+        1 => disk.path("data"),
+        _ => folder.join(format!("data-{replica}")),
+    });
+    fill(&cluster);
+    cluster.kill9(1);
+    disk.make_unreadable(&files(&disk.path("data/segments"))[0], 20_000);
+    cluster.server_mut(1).restart_without_waiting();
+    let mut supervisor = Supervisor::of(&[1]);
+    supervisor.until(&mut cluster, "the repair", |cluster| has_all_keys(cluster, 1) && is_ready(cluster, 1));
+    assert!(supervisor.restarts <= 1, "{}", cluster.server(1).log());
+    assert_eq!(repairs(&cluster, 1, "segment"), Some(1));
+    supervisor.until_healed(&mut cluster);
+    cluster.finish();
+}
+
+/// The checkpoints of graceful shutdowns differ between replicas, so only the last shared one allows this repair.
+#[test]
+fn shared_checkpoint_survives_rolling_restarts() {
+    let _watchdog = Watchdog::minutes(5, "shared_checkpoint_survives_rolling_restarts");
+    let mut cluster = Cluster::start(&[&["--segments", "16"], &OPTIONS[2..]].concat());
+    fill(&cluster);
+    for replica in REPLICAS.repeat(2) {
+        cluster.wire(replica).insist_on("INCR restarts");
+        cluster.server_mut(replica).stop();
+        cluster.restart(replica);
+        wait_until("the restart", || is_ready(&cluster, replica), String::new);
+    }
+    cluster.kill9_all();
+    for replica in REPLICAS {
+        let segment = files(&cluster.server(replica).data().join("segments")).swap_remove(replica);
+        let file = fs::File::options().write(true).open(segment).unwrap();
+        file.write_all_at(b"damage", 5000).unwrap();
+        cluster.server_mut(replica).restart_without_waiting();
+    }
+    let mut supervisor = Supervisor::of(&REPLICAS);
+    supervisor.until(&mut cluster, "all keys", |cluster| {
+        // Check each replica, so that all of them meet their damage.
+        REPLICAS.map(|replica| has_all_keys(cluster, replica)) == [true; 3]
+    });
+    supervisor.until_healed(&mut cluster);
     cluster.finish();
 }

@@ -302,16 +302,24 @@ fn corrupt_wal_frame_is_never_executed() {
 }
 
 #[test]
-fn corrupt_format_file_prevents_startup() {
-    let test = "corrupt_format_file_prevents_startup";
+fn format_file_is_repaired_from_its_copy() {
+    let test = "format_file_is_repaired_from_its_copy";
     let _watchdog = Watchdog::minutes(5, test);
     let mut original = Original::new(test, true);
-    let format = original.data().join("FORMAT");
-    for _ in 0..FLIPS {
-        let at = original.any_place(&format);
-        let (verified, served) = original.flip(&[(format.clone(), at)]);
-        assert_found(&verified, &format);
-        assert!(matches!(served, Served::Refused(text) if text.contains("FORMAT is damaged at offset 0")), "{at}");
+    let copies = ["FORMAT", "FORMAT.copy"].map(|name| original.data().join(name));
+    for _ in 0..FLIPS / 4 {
+        let places = copies.clone().map(|file| (file.clone(), original.any_place(&file)));
+        for place in &places {
+            let (verified, served) = original.flip(std::slice::from_ref(place));
+            assert_found(&verified, &place.0);
+            assert!(matches!(served, Served::Answered(errors) if errors.is_empty()), "{place:?}");
+        }
+        let (verified, served) = original.flip(&places);
+        assert_found(&verified, &copies[0]);
+        assert!(
+            matches!(served, Served::Refused(text) if text.contains("FORMAT is damaged at offset 0")),
+            "{places:?}"
+        );
     }
 }
 

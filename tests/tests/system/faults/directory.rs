@@ -134,13 +134,13 @@ fn partially_deleted_directory_is_refused() {
     let log = files(&data.join("log"), "0.log");
     assert!(!log.is_empty());
     let cases: [(&[&str], &[&str]); 7] = [
-        (&["FORMAT"], &["FORMAT is missing", in_part, "restore it from a backup"]),
+        (&["FORMAT", "FORMAT.copy"], &["FORMAT is missing", in_part, "restore it from a backup"]),
         (&["checkpoints"], &["checkpoints is damaged", "the folder is missing", in_part, "restore a backup"]),
         (&["log"], &["log is damaged", "the folder is missing", in_part, "--accept-data-loss"]),
         (&["checkpoints/*"], &["holds no checkpoint", in_part]),
         (&[&in_segments, &in_checkpoint], &[&segment, "is missing", in_part]),
         (&["log/*"], &["is missing", "restore a backup", "--accept-data-loss"]),
-        (&["FORMAT", "LOCK", "catalog", "images", "log"], &["FORMAT is missing", in_part]),
+        (&["FORMAT", "FORMAT.copy", "LOCK", "catalog", "images", "log"], &["FORMAT is missing", in_part]),
     ];
     for (number, (removed, says)) in cases.into_iter().enumerate() {
         let copied = folder.path().join(format!("copy{number}"));
@@ -167,6 +167,7 @@ fn partially_deleted_directory_is_refused() {
     assert!(!verified.is_clean && verified.text.contains("MANIFEST is damaged at offset 0: the file is missing"));
     assert!(read_all(&Server::on(&copied, OPTIONS), &state).unwrap().is_empty());
     // Redundant files can be deleted safely.
+    fs::remove_file(data.join("FORMAT")).unwrap();
     fs::remove_dir_all(data.join("images")).unwrap();
     fs::remove_file(data.join(&in_segments)).unwrap();
     assert!(read_all(&Server::on(&data, OPTIONS), &state).unwrap().is_empty());

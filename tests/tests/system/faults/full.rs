@@ -221,10 +221,12 @@ fn startup_on_full_disk_serves_or_reports_it() {
         }
         server.kill9();
         disk.put("rest", usize::MAX);
-        // The server must reply correctly, or exit and say why.
+        // The server must reply correctly, or wait or exit and say why. It cannot keep a reserve from another program.
         let started = server.try_restart();
         let is_serving = started.is_ok() && read_all(&server, &state).is_ok_and(|errors| errors.is_empty());
-        if !is_serving {
+        let waits =
+            !is_serving && started.is_ok() && server.is_alive() && server.info("writes_wait_for_disk_space") == 1;
+        if !is_serving && !waits {
             let (status, text) = match started {
                 Err(refusal) => (refusal.status, refusal.text),
                 Ok(()) => (server.wait_for_end(), server.log()),
@@ -232,6 +234,9 @@ fn startup_on_full_disk_serves_or_reports_it() {
             assert!(matches!(status.code(), Some(1 | 3)) && text.contains("the disk is full"), "{status}: {text}");
         }
         disk.remove("rest");
+        if waits {
+            server.wait_for_info("writes_wait_for_disk_space", |waits| waits == 0);
+        }
         if is_serving && server.is_alive() {
             server.kill9();
         }
@@ -294,7 +299,10 @@ fn full_disk_lets_scripts_read_and_delete() {
     }
     check(&mut wire, r#"EVAL "redis.call('DEL', 'a') redis.pcall('SET', 'c', 1)" 0; EXISTS a c"#, "-DISKFULL; :1");
     check(&mut wire, &format!("EVALSHA {digest} 0 GET a; EVALSHA {digest} 0 DEL a"), "1; :1");
-    check(&mut wire, r#"EVAL "return redis.call('DEL', 'b')" 0; SCRIPT LOAD return"#, ":1; -DISKFULL");
+    check(&mut wire, r#"EVAL "return redis.call('DEL', 'b')" 0"#, ":1");
+    // A worker that starts now can still load its scripts.
+    let new = scripts::load(&mut wire, "return 7");
+    check(&mut wire, &format!("EVALSHA {new} 0"), ":7");
     check(&mut wire, &format!("FLUSHALL; EVALSHA {digest} 0 DBSIZE; SCRIPT FLUSH"), "+OK; :0; +OK");
     (0..40).for_each(|number| disk.remove(&format!("ballast {number}")));
     server.stop();

@@ -27,6 +27,7 @@ fn truncated_segment_stops_server_and_is_reported() {
     assert!(read_all(&server, &state).is_err());
     let status = server.wait_for_end();
     assert_eq!(status.signal(), Some(SIGBUS), "{status}");
+    assert!(server.log().contains(".seg: the file was truncated, or the disk cannot read it"), "{}", server.log());
     let verified = verify(server.data());
     assert!(!verified.is_clean && verified.text.contains(".seg is damaged at offset "), "{}", verified.text);
     match server.try_restart() {

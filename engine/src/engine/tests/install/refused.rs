@@ -187,9 +187,10 @@ fn corrupt_transfer_is_rejected() {
         }
     };
     let mut wrong = good.clone();
-    wrong.segments[0] = SegmentCut { generation: good.segments[0].generation, ..good.segments[1] };
+    wrong.segments[0] =
+        SegmentCut { generation: good.segments[0].generation, file: good.segments[0].file, ..good.segments[1] };
     let text = refuse(receive_changed(&receiver.engine, &pinned, wrong, exchange), "exchanged");
-    assert!(text.contains("belongs to another segment"), "{text}");
+    assert!(text.contains("checksum"), "{text}");
     receiver.check("all refused");
     receive(&receiver.engine, &pinned).unwrap();
 }
@@ -219,7 +220,7 @@ fn full_disk_preserves_old_state() {
     // Without enough space, the transfer is rejected before any file is created.
     let receiver = receiver(2);
     let (before, used) = (receiver.disk.paths(), u64::MAX - receiver.disk.free_bytes(root()).unwrap());
-    for free in [0, needed, needed + (4 << 20) - 1] {
+    for free in [0, needed, needed + receiver.engine.disk_space().disk_space_reserve() - 1] {
         receiver.disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
         let fault =
             receiver.engine.checkpoint_receiver().begin_incoming(sent(pinned.manifest())).map(drop).unwrap_err();

@@ -2,9 +2,9 @@
 
 use super::super::model::{check, instance};
 use super::corruption::remove_all;
-use super::{LOG_FILE_LEN, assert_restored, backup, open, target, with_backup};
+use super::{assert_restored, backup, open, target, with_backup};
 use crate::backup::verify::verify;
-use crate::command::{Command, Context, DatabaseCommand, Put, PutMode};
+use crate::command::{Command, Context, DatabaseCommand, Put, PutMode, WriteKind};
 use crate::engine::{Engine, RestoreError, RestoreInfo, RestoreOptions};
 use crate::env::sim::{Faults, SimDisk};
 use crate::env::{Disk, Environment, Open};
@@ -161,14 +161,14 @@ fn space_is_reserved_for_uncopied_segments() {
     let used = u64::MAX - disk.free_bytes(target()).unwrap();
     let backup_backed: u64 = engine.store().backup_backed_bytes();
     let with_free = |free: u64| disk.set_faults(Faults { capacity: used + free, ..Faults::default() });
-    // The next log file is not there yet.
-    let largest = engine.store().segment_cuts().iter().map(|cut| cut.totals.live_bytes).max().unwrap();
-    let needed = (4 << 20) + LOG_FILE_LEN + largest + backup_backed;
+    let needed = engine.disk_space().min_free_for_writes();
     with_free(needed - 1);
-    assert!(engine.disk_space().check_disk_space(false).unwrap_err().is_transient());
+    assert!(engine.disk_space().check_disk_space(WriteKind::Add).unwrap_err().is_transient());
     with_free(needed);
-    engine.disk_space().check_disk_space(false).unwrap();
+    engine.disk_space().check_disk_space(WriteKind::Add).unwrap();
     engine.store().install_all().unwrap();
+    assert!(backup_backed > 0);
+    assert_eq!(engine.disk_space().min_free_for_writes(), needed - backup_backed);
 }
 
 #[test]

@@ -22,7 +22,7 @@ use proptest::prelude::*;
 use skink_engine::command::{Action, Settings, ShardChange, ShardState, SplitId, SplitStep};
 use skink_engine::engine::Headroom;
 use skink_engine::env::memory::MemoryBudget;
-use skink_engine::key::Generation;
+use skink_engine::key::{FileId, Generation};
 use skink_engine::position::Instance;
 use skink_engine::version::ClusterVersion;
 use std::sync::Arc;
@@ -108,7 +108,9 @@ fn samples() -> Vec<PeerMessage> {
     ]);
     samples.push(PeerMessage::Resources(Resources {
         memory: MemoryBudget::new(1 << 30),
-        headroom: Headroom { writes: 1000, deletes: 2000 },
+        headroom: Headroom::from_fn(|kind| 4000 - 1000 * kind as u64),
+        can_reclaim: true,
+        live_bytes: 5000,
         executed: Instance::new(70_000).unwrap(),
         capacity: 3000,
         admitted: 400,
@@ -118,7 +120,14 @@ fn samples() -> Vec<PeerMessage> {
     let [best, worst] = [1500, 2000].map(std::time::Duration::from_millis);
     samples.push(PeerMessage::WalLatency(Some(WalLatency { best, worst })));
     let (instance, segment, offset) = (Instance::new(70_000).unwrap(), 255, 1 << 33);
-    let part = Some(SegmentPart { generation: Generation(300), length: 1 << 34, offset, bytes: "part".into() });
+    let part = Some(SegmentPart {
+        generation: Generation(300),
+        file: FileId(7),
+        pointer_sum: 8,
+        length: 1 << 34,
+        offset,
+        bytes: "part".into(),
+    });
     let copies = [SegmentCopy::Ask { instance, segment, offset }, SegmentCopy::Answer { instance, segment, part }];
     samples.extend(copies.map(PeerMessage::SegmentCopy));
     let cancel = Action::ChangeShard(ShardChange { step: SplitStep::Cancel, split: SplitId(7), last_ended: None });

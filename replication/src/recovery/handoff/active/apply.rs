@@ -10,7 +10,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use skink_engine::command::{Access, MAX_KEY_LEN, max_record_value_len};
 use skink_engine::engine::{Engine, Version};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyBuf, KeyHash, SegmentId};
+use skink_engine::key::{Key, KeyBuf, KeyHash, SegmentId, record_len};
 use skink_engine::position::Instance;
 use smallvec::SmallVec;
 use std::collections::HashSet;
@@ -135,6 +135,9 @@ impl ActiveHandoff {
         versions: &Versions,
         is_expected: impl Fn(KeyHash) -> bool,
     ) -> Result<Option<FxHashMap<KeyHash, u64>>, Fault> {
+        if !execution.check_space(engine.disk_space().check_disk_space_for_handoff(versions.len() as u64))? {
+            return Ok(None);
+        }
         let max_value_len = max_record_value_len(engine.format().shape.max_value_len as usize);
         let mut received: FxHashMap<KeyHash, u64> = FxHashMap::default();
         let mut ahead = versions.iter().flatten();
@@ -236,6 +239,11 @@ impl ActiveHandoff {
 
     /// Deletes keys that are not in the cut. Returns `false` if the disk is full.
     fn delete(&self, engine: &Engine, execution: &mut Execution, keys: &[KeyBuf]) -> Result<bool, Fault> {
-        execution.check_space(engine.store().handoff_receiver().disown(keys, self.snapshot_index.revision(u16::MAX)))
+        if keys.is_empty() {
+            return Ok(true);
+        }
+        let tombstones = keys.iter().map(|key| record_len(key.name.len(), 0)).sum();
+        let disown = |()| engine.store().handoff_receiver().disown(keys, self.snapshot_index.revision(u16::MAX));
+        execution.check_space(engine.disk_space().check_disk_space_for_handoff(tombstones).and_then(disown))
     }
 }

@@ -558,8 +558,8 @@ impl Node {
             | PeerMessage::Addresses(_)
             | PeerMessage::Overdue(_) => false,
             // Only a cut that leads to a fast-forward makes the scan unnecessary.
-            PeerMessage::Handoff(Handoff::Pinned(CutOffer { instance, fast_forward: Some(record), .. })) => {
-                let is_usable = record.instance == *instance && *instance > self.core.executed();
+            PeerMessage::Handoff(Handoff::Pinned(CutOffer { record, may_fast_forward: true, .. })) => {
+                let is_usable = record.instance > self.core.executed();
                 !is_usable || !self.recovery.phase().awaits(peer) || self.recovery.is_refilling(&self.core.cx)
             }
             _ => true,

@@ -395,8 +395,8 @@ impl Recovery {
         self.download.receive(cx, ordering.configuration(), executed, from, transfer, has_asked)
     }
 
-    /// Replaces the state by a received checkpoint, if one is verified and nothing prevents it. The caller must then
-    /// continue the log after it.
+    /// Replaces the state by a received checkpoint, if one is verified and nothing prevents it, or makes a checkpoint
+    /// of a complete hand-off. The caller must then continue the log after it.
     pub(crate) fn install_checkpoint(
         &mut self,
         core: &mut Core,
@@ -407,10 +407,17 @@ impl Recovery {
             return Ok(None);
         }
         let executed = core.executed();
-        let Some(offer) = self.download.install(&mut core.cx, &mut core.ordering, executed)? else { return Ok(None) };
-        self.replace_state(&mut core.execution, Progress::at(&offer.manifest));
-        let bytes = offer.manifest.files().map(|(_, cut)| cut.length).sum();
-        self.segments.await_indexes(&core.cx, &mut core.execution, bytes);
+        let offer = if let Some(offer) = self.download.install(&mut core.cx, &mut core.ordering, executed)? {
+            self.replace_state(&mut core.execution, Progress::at(&offer.manifest));
+            let bytes = offer.manifest.files().map(|(_, cut)| cut.length).sum();
+            self.segments.await_indexes(&core.cx, &mut core.execution, bytes);
+            offer
+        } else if let Some(offer) = self.save_handoff_as_checkpoint(core)? {
+            self.replace_state(&mut core.execution, Progress::at(&offer.manifest));
+            offer
+        } else {
+            return Ok(None);
+        };
         self.abandon_handoff(core);
         checkpoints.installed(&offer.manifest, core.ordering.wal.end());
         Ok(Some(offer))

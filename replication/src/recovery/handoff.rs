@@ -175,7 +175,9 @@ impl Recovery {
             (Handoff::Pinned(offer), _) => match core.cx.engine.record_version(offer.settings.version) {
                 Ok(()) => self.pinned(core, checkpoints, from, offer),
                 // The disk is full. The request times out, as if the donor had not answered.
-                Err(fault) if fault.is_transient() => core.cx.send(from, Handoff::Done { instance: offer.instance }),
+                Err(fault) if fault.is_transient() => {
+                    core.cx.send(from, Handoff::Done { instance: offer.record.instance })
+                }
                 Err(fault) => return Err(fault),
             },
             (Handoff::Refused, _) if is_awaited => self.ask_next_donor(core, Fallback::Refused),
@@ -226,8 +228,8 @@ impl Recovery {
 
     /// Handles a peer's offer of a pinned cut.
     fn pinned(&mut self, core: &mut Core, checkpoints: &mut Checkpoints, from: ReplicaId, offer: CutOffer) {
-        let CutOffer { instance, time_ms, fast_forward, settings } = offer;
-        let base = core.executed();
+        let CutOffer { record, may_fast_forward, settings } = offer;
+        let (base, instance) = (core.executed(), record.instance);
         // A key deleted out of order may have left no tombstone, so an earlier cut would resurrect it.
         let is_recent = instance > base && instance >= core.execution.last_out_of_order();
         let trigger = match &self.phase {
@@ -248,13 +250,13 @@ impl Recovery {
             }
             _ => return core.cx.send(from, Handoff::Done { instance }),
         };
-        let may_fast_forward = match trigger {
+        let wants_fast_forward = match trigger {
             Trigger::Gap => true,
             // A repair keeps the log if it can. Should the donors turn out to be damaged too, it must be replayed.
             Trigger::Start => !self.is_refilling(&core.cx),
             Trigger::Behind => false,
         };
-        if let Some(record) = fast_forward.filter(|it| it.instance == instance && is_recent && may_fast_forward) {
+        if may_fast_forward && wants_fast_forward && is_recent {
             let checked_log_end = self.search.reported_log_end(from);
             self.pending_fast_forward =
                 Some(PendingFastForward { donor: from, record: *record, settings, checked_log_end });
@@ -278,11 +280,12 @@ impl Recovery {
         }
         tracing::info!(donor = %from, %instance, base = %self.settled(core), "hand-off started");
         // Take the time from the cut: reads do not wait for the headers that would supply it.
-        core.execution.note_time_ahead(time_ms);
+        core.execution.note_time_ahead(record.time_ms);
         core.cx.engine.store().set_settings(settings);
         // The effects of those payloads arrive as versions.
         core.ordering.paxos.skip_payloads(instance);
         self.begin_handoff(&mut core.cx, &mut core.execution, checkpoints, Some(from), base, instance);
+        self.phase.handoff_mut().expect("the hand-off has just begun").set_record(*record);
         self.release_held(core);
     }
 
@@ -344,7 +347,9 @@ impl Recovery {
     }
 
     fn decline(&mut self, core: &mut Core, donor: ReplicaId, instance: Instance, what: &str) {
-        tracing::warn!(%donor, %instance, what, "declined the donor's cut");
+        if self.fallback() != Some(Fallback::Unusable) {
+            tracing::warn!(%donor, %instance, what, "declined the donor's cut");
+        }
         core.cx.send(donor, Handoff::Done { instance });
         // An active hand-off holds nothing back, and asks again by itself.
         if !matches!(self.phase, Phase::Handoff(_)) {
@@ -405,7 +410,7 @@ impl Recovery {
 }
 
 /// Returns whether the local Paxos log has reached the cut. A hand-off cannot finish before that.
-fn has_headers_up_to(core: &Core, snapshot_index: Instance) -> bool {
+pub(super) fn has_headers_up_to(core: &Core, snapshot_index: Instance) -> bool {
     core.execution.covered().min(core.paxos().deliverable()) >= snapshot_index
 }
 

@@ -180,7 +180,8 @@ impl World {
             if self.now > deadline {
                 let statuses =
                     self.machines.iter().map(|it| it.process.as_ref().map(|it| it.node.status().own().copied()));
-                return Err(format!("STUCK: {command:.200?}: {last_denial:?}; {:?}", statuses.collect::<Vec<_>>()));
+                let command = format!("{command:?}");
+                return Err(format!("STUCK: {command:.200}: {last_denial:?}; {:?}", statuses.collect::<Vec<_>>()));
             }
             let at = self.random.timing.below(self.machines.len() as u64) as usize;
             let is_serving = self.machines[at].process.as_ref().is_some_and(|it| it.node.is_serving());
@@ -241,10 +242,11 @@ impl World {
 #[test]
 #[ignore = "slow: simulates several seeds"]
 fn removing_data_restores_service_on_full_disks() {
-    // In the first seed, two replicas need a checkpoint that does not fit.
-    let (first, count) = (number("SKINK_SIM_FIRST").unwrap_or(31), number("SKINK_SIM_COUNT"));
+    // In these seeds, a majority is behind on full disks, and needs checkpoints that do not fit.
+    let (first, count) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT"));
+    let seeds = [31, 73, 88].into_iter().filter(|_| first.is_none()).chain(first.unwrap_or(89)..);
     let (mut seen, mut failures) = (SpaceEvents::default(), Vec::new());
-    for (runs, seed) in (1..=count.unwrap_or(100)).zip(first..) {
+    for (runs, seed) in (1..=count.unwrap_or(100)).zip(seeds) {
         let mut world = World::new(Plan {
             disk_size: Some((3 << 20) + seed % 5 * (300 << 10)),
             spares: 0,

@@ -208,12 +208,12 @@ impl HandoffDonor {
             // A replica that is itself recovering does not yet know how much was missed.
             return Some(if source.recovery.is_recovering() { Handoff::Refused } else { Handoff::SmallLag });
         }
-        let fast_forward = || fast_forward_for(core, source.checkpoints, peer, log_end);
+        let may_fast_forward = may_fast_forward(core, source.checkpoints, peer, log_end);
         // A newly added replica needs a fast-forward, and the peers may not have reported their configuration switch
         // yet.
         let is_added = request.executed < at_least && at_least == start;
         let can_donate = can_donate(core, at_least);
-        if (!can_donate || is_added && fast_forward().is_none())
+        if (!can_donate || is_added && !may_fast_forward)
             && core.cx.now.saturating_sub(request.since) < CUT_REQUEST_TICKS
         {
             return None;
@@ -227,13 +227,8 @@ impl HandoffDonor {
         let cut = core.cx.engine.store().pin_long_lived(executed, time_ms);
         self.cuts.insert(peer, DonatedCut::new(cut, core.cx.now));
         tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
-        let fast_forward = fast_forward().map(Box::new);
-        Some(Handoff::Pinned(CutOffer {
-            instance: executed,
-            time_ms,
-            fast_forward,
-            settings: core.cx.engine.store().settings(),
-        }))
+        let (record, settings) = (Box::new(record_of_cut(core)), core.cx.engine.store().settings());
+        Some(Handoff::Pinned(CutOffer { record, may_fast_forward, settings }))
     }
 
     /// Handles a fault while serving a peer. After corruption, the peer is redirected to another donor, and this
@@ -395,15 +390,9 @@ fn can_donate(core: &Core, at_least: Instance) -> bool {
         && core.executed() >= at_least
 }
 
-/// Returns the local consensus and execution state for `peer` to fast-forward to, or `None` if the peer must keep
-/// its log. A quorum that excludes the peer must have everything up to `log_end`; later entries were decided
-/// without the peer.
-pub(crate) fn fast_forward_for(
-    core: &Core,
-    checkpoints: &Checkpoints,
-    peer: ReplicaId,
-    log_end: Instance,
-) -> Option<FastForward> {
+/// Returns whether `peer` may fast-forward to the local state before it has received that state. A quorum that excludes
+/// the peer must have everything up to `log_end`; later entries were decided without the peer.
+pub(crate) fn may_fast_forward(core: &Core, checkpoints: &Checkpoints, peer: ReplicaId, log_end: Instance) -> bool {
     let (configuration, progress) = (core.configuration(), core.execution.progress());
     let others = configuration.members().iter().filter(|member| **member != peer && **member != core.cx.id);
     // A replica stuck at the same position may be about to fast-forward too, whatever it last reported, and each would
@@ -411,10 +400,16 @@ pub(crate) fn fast_forward_for(
     let upto = if progress.instance > log_end { log_end.next() } else { log_end };
     let complete = usize::from(checkpoints.has_saved_all(&core.cx))
         + others.filter(|member| core.statuses().has_all(**member, upto)).count();
-    (complete >= configuration.majority()).then(|| FastForward {
+    complete >= configuration.majority()
+}
+
+/// Returns the local consensus and execution state.
+pub(crate) fn record_of_cut(core: &Core) -> FastForward {
+    let progress = core.execution.progress();
+    FastForward {
         instance: progress.instance,
         time_ms: progress.time_ms,
         proxies: progress.ids.to_manifest(),
         ordering: core.ordering_metadata().encode(),
-    })
+    }
 }

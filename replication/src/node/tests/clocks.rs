@@ -40,7 +40,8 @@ fn reads_use_donor_time_when_clock_lags() {
     [1, 2].into_iter().for_each(|number| cluster.advance_clock(number, 3000));
     write(&mut cluster, &busy(900));
     cluster.check_equal(&[1, 2]);
-    let (instance, time_ms) = (cluster.node(1).executed(), cluster.node(1).time_ms());
+    let record = Box::new(cluster.node(1).fast_forward_for(id(3), Default::default()).unwrap());
+    let (instance, time_ms) = (record.instance, record.time_ms);
     cluster.start(3);
     let node = cluster.node(3);
     node.scan_wal().unwrap();
@@ -48,12 +49,7 @@ fn reads_use_donor_time_when_clock_lags() {
     assert!(node.machine_ms().max(node.read_time_ms()) < time_ms);
     node.inject(
         id(1),
-        Handoff::Pinned(CutOffer {
-            instance,
-            time_ms,
-            fast_forward: None,
-            settings: Settings::at(ClusterVersion::NEWEST),
-        }),
+        Handoff::Pinned(CutOffer { record, may_fast_forward: false, settings: Settings::at(ClusterVersion::NEWEST) }),
     )
     .unwrap();
     assert_eq!(node.handoff().map(|it| it.instance), Some(instance));

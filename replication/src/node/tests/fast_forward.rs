@@ -35,14 +35,13 @@ fn late_answer_cannot_skip_newly_accepted_entries() {
         let fast_forward =
             cluster.node(donor).fast_forward_for(id(back), skink_engine::position::Instance::ZERO).unwrap();
         assert!(fast_forward.instance > asked_with);
-        let (instance, node) = (fast_forward.instance, cluster.node(back));
+        let node = cluster.node(back);
         assert!(node.recovery.asks_donor_instead(&mut node.core, id(donor)));
         node.inject(
             id(donor),
             Handoff::Pinned(CutOffer {
-                instance,
-                time_ms: fast_forward.time_ms,
-                fast_forward: Some(Box::new(fast_forward)),
+                record: Box::new(fast_forward),
+                may_fast_forward: true,
                 settings: Settings::at(ClusterVersion::NEWEST),
             }),
         )

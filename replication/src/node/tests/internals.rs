@@ -4,7 +4,7 @@ use crate::batch::Refusal;
 use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::peers::message::PeerMessage;
 use crate::node::Node;
-use crate::node::donor::handoff::fast_forward_for;
+use crate::node::donor::handoff::{may_fast_forward, record_of_cut};
 use crate::node::requests;
 use crate::paxos::{ReplicaId, Request};
 use skink_engine::error::Fault;
@@ -24,7 +24,7 @@ impl Node {
     }
 
     pub(super) fn fast_forward_for(&self, peer: ReplicaId, log_end: Instance) -> Option<FastForward> {
-        fast_forward_for(&self.core, &self.checkpoints, peer, log_end)
+        may_fast_forward(&self.core, &self.checkpoints, peer, log_end).then(|| record_of_cut(&self.core))
     }
 
     pub(super) fn has_chunk_to_send(&self) -> bool {

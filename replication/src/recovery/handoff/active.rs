@@ -3,6 +3,7 @@
 mod apply;
 
 use super::RETRY_TICKS;
+use crate::cluster::metadata::fast_forward::FastForward;
 use crate::constants::timeouts::DONOR_SILENCE_TICKS;
 use crate::core::context::Context;
 use crate::core::peers::message::handoff::{Handoff, MAX_ANSWERS, MAX_CHUNKS};
@@ -61,6 +62,8 @@ pub(crate) struct ActiveHandoff {
     base: Instance,
     /// The instance of the donor's cut.
     snapshot_index: Instance,
+    /// The donor's consensus and execution state at the cut, unless the log has been fast-forwarded to it.
+    record: Option<FastForward>,
     /// For each segment, the digest below which all keys have been received.
     segments: Vec<u64>,
     /// For each segment, the instance as of which it was complete when this cut replaced an earlier one. Only later
@@ -106,6 +109,7 @@ impl ActiveHandoff {
             donor,
             base,
             snapshot_index,
+            record: None,
             segments: vec![0; segments],
             bases: vec![base; segments],
             in_flight: BTreeMap::new(),
@@ -152,6 +156,14 @@ impl ActiveHandoff {
         self.unasked.extend(&before.wanted);
         // Sort for determinism: the keys come from a hash set.
         self.unasked.make_contiguous().sort_unstable_by_key(|hash| hash.get());
+    }
+
+    pub(crate) fn set_record(&mut self, record: FastForward) {
+        self.record = Some(record);
+    }
+
+    pub(crate) fn record(&self) -> Option<&FastForward> {
+        self.record.as_ref()
     }
 
     /// Requests all keys of a segment instead of its changes, because the local one is empty.

@@ -11,7 +11,12 @@
 //! need not reach back. The local log up to F no longer counts, although the state at F has not arrived yet; until it
 //! has, a restart resumes the hand-off from any donor, and fast-forwards again. So that decided data survives the
 //! permanent loss of the donor, a fast-forward is allowed only if a quorum of the other members has all of it.
+//!
+//! Without that quorum, a replica whose peers have trimmed the headers needs a full checkpoint. If none fits on its disk,
+//! it takes the steps in the opposite order: it receives the whole hand-off, makes it durable as its own checkpoint at
+//! F, and only then continues the log after F.
 
+use super::has_headers_up_to;
 use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
@@ -20,9 +25,13 @@ use crate::core::ordering::Ordering;
 use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::{Candidacy, Event, ReplicaId};
 use crate::recovery::Recovery;
+use crate::recovery::checkpoint_transfer::Offer;
 use skink_engine::command::Settings;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
+
+/// Ticks between two attempts to write a hand-off as a checkpoint, which may fail on a full disk.
+const SAVE_RETRY_TICKS: u64 = 20;
 
 /// A donor's offer of a fast-forward, which is performed after the next WAL write.
 pub(in crate::recovery) struct PendingFastForward {
@@ -101,6 +110,42 @@ impl Recovery {
         self.begin_handoff(&mut core.cx, &mut core.execution, checkpoints, Some(donor), base, instance);
         self.release_held(core);
         Ok(())
+    }
+
+    /// Writes a complete hand-off as a checkpoint, if neither the headers up to its cut nor a peer's checkpoint can be
+    /// received. The caller must continue the log after it. This blocks the consensus thread, but a replica that lacks
+    /// those headers cannot vote anyway.
+    pub(in crate::recovery) fn save_handoff_as_checkpoint(&mut self, core: &mut Core) -> Result<Option<Offer>, Fault> {
+        let whole = self.phase.handoff().filter(|handoff| handoff.is_whole());
+        let Some(record) = whole.and_then(|handoff| handoff.record()) else { return Ok(None) };
+        let instance = record.instance;
+        let is_only_way = self.download.lacks_disk_space(core) && !has_headers_up_to(core, instance);
+        let is_possible = core.execution.last_out_of_order() <= instance
+            && !self.download.is_busy()
+            && !self.is_refilling(&core.cx)
+            && !core.paxos().is_silent()
+            && !core.ordering.is_removed();
+        if !is_only_way || !is_possible || !core.cx.now.is_multiple_of(SAVE_RETRY_TICKS) {
+            return Ok(None);
+        }
+        let own_configuration = core.configuration().id();
+        let Some(metadata) = record.metadata().ok().filter(|it| it.configuration.id() == own_configuration) else {
+            return Ok(None);
+        };
+        let (log_position, engine) = (core.ordering.cut(instance), &core.cx.engine);
+        let (proxies, ordering) = (record.proxies.clone(), metadata.encode());
+        let cut = engine.checkpoints().cut(instance, record.time_ms, log_position, proxies, ordering)?;
+        match engine.checkpoint(&cut, false) {
+            Err(fault) if fault.is_transient() => {
+                engine.checkpoints().abandon(&cut);
+                return Ok(None);
+            }
+            result => result?,
+        };
+        tracing::info!(%instance, "hand-off saved as a checkpoint; skipping the missed log entries");
+        engine.store().note_state_replaced(instance);
+        let manifest = engine.checkpoints().newest_checkpoint()?.manifest().clone();
+        Ok(Some(Offer { manifest, metadata }))
     }
 }
 

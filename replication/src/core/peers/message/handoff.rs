@@ -101,12 +101,10 @@ pub enum Handoff {
 /// A cut that a donor has pinned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutOffer {
-    /// The last instance in the cut.
-    pub instance: Instance,
-    /// The replicated log's time at the cut, in milliseconds since the Unix epoch.
-    pub time_ms: u64,
-    /// The consensus and execution state at the cut, if the receiver may fast-forward to it.
-    pub fast_forward: Option<Box<FastForward>>,
+    /// The instance of the cut, and the consensus and execution state at it.
+    pub record: Box<FastForward>,
+    /// Whether a quorum without the receiver has all of the receiver's log, so that it may fast-forward at once.
+    pub may_fast_forward: bool,
     /// The settings at the cut.
     pub settings: Settings,
 }
@@ -258,13 +256,7 @@ pub(crate) fn samples() -> Vec<Handoff> {
     let settings = Settings::at(skink_engine::version::ClusterVersion::OLDEST);
     vec![
         Handoff::Ask { executed: earlier, at_least: instance, log_end: instance },
-        Handoff::Pinned(CutOffer {
-            instance,
-            time_ms: fast_forward.time_ms,
-            fast_forward: Some(Box::new(fast_forward)),
-            settings,
-        }),
-        Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings }),
+        Handoff::Pinned(CutOffer { record: Box::new(fast_forward), may_fast_forward: true, settings }),
         Handoff::Refused,
         Handoff::SmallLag,
         Handoff::PullKeys { instance, hashes: hashes.clone() },

@@ -7,6 +7,7 @@ use super::{
 use crate::batch::admission::Resources;
 use crate::batch::round::{Owner, UserId};
 use crate::batch::{Refusal, WriteError};
+use crate::cluster::metadata::fast_forward::FastForward;
 use crate::cluster::status::{Condition, ReplicaStatus, Role};
 use crate::golden;
 use crate::node::{Fingerprints, LogSummary};
@@ -96,11 +97,15 @@ fn samples() -> Vec<PeerMessage> {
     let ran = ScriptMessage::Ran { id: 300, outcomes };
     samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
     let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) };
-    let offer = CutOffer { instance: Instance::new(70_000).unwrap(), time_ms: 300, fast_forward: None, settings };
+    let offer = |settings| {
+        let instance = Instance::new(70_000).unwrap();
+        let record = Box::new(FastForward { instance, time_ms: 300, proxies: Vec::new(), ordering: Vec::new() });
+        Handoff::Pinned(CutOffer { record, may_fast_forward: false, settings })
+    };
     let aborted =
         Refusal::ScriptAborted { script: Box::new(*b"0123456789abcdefghij"), reason: "why".into(), run_ms: 1500 };
     samples.extend([
-        PeerMessage::Handoff(Handoff::Pinned(offer)),
+        offer(settings).into(),
         PeerMessage::Script(ScriptMessage::Ran { id: 300, outcomes: vec![Err(aborted.into())] }),
         PeerMessage::Script(ScriptMessage::Running),
         PeerMessage::Script(ScriptMessage::Withdraw { id: 300 }),
@@ -133,7 +138,7 @@ fn samples() -> Vec<PeerMessage> {
     let cancel = Action::ChangeShard(ShardChange { step: SplitStep::Cancel, split: SplitId(7), last_ended: None });
     let cancelled = Settings::at(ClusterVersion::NEWEST).after(&cancel).unwrap();
     let settings = Settings { shard_state: ShardState::Retired(SplitId(300)), ..cancelled };
-    samples.push(Handoff::Pinned(CutOffer { instance, time_ms: 300, fast_forward: None, settings }).into());
+    samples.push(offer(settings).into());
     samples
 }
 

@@ -219,6 +219,7 @@ impl Node {
         // Expire requests first, because the next step clears the disk-full state in order to retry.
         requests::expire(core, reads, recovery);
         health.tick(core, recovery, checkpoints);
+        health.check_handoff_fits(core, recovery)?;
         core.retry_increment_incarnation()?;
         health.corruption.tick(core, recovery)?;
         core.ordering.paxos.set_candidacy(health.candidacy(core, recovery));

@@ -25,6 +25,7 @@ use first_contact::FirstContact;
 use incidents::IncidentCounter;
 use readiness::Readiness;
 use skink_engine::command::WriteKind;
+use skink_engine::error::Fault;
 use state_loss::StateLoss;
 use stuck::Stuck;
 
@@ -94,6 +95,11 @@ impl Health {
     /// See [`stuck`].
     pub(crate) fn is_stuck_for_space(&self, core: &Core, recovery: &Recovery) -> bool {
         self.stuck.is_detected(core, recovery)
+    }
+
+    /// See [`Stuck::check_handoff`].
+    pub(crate) fn check_handoff_fits(&self, core: &Core, recovery: &Recovery) -> Result<(), Fault> {
+        self.stuck.check_handoff(core, recovery)
     }
 
     /// Returns whether all members are reachable and none has the state.

@@ -242,9 +242,9 @@ impl World {
 #[test]
 #[ignore = "slow: simulates several seeds"]
 fn removing_data_restores_service_on_full_disks() {
-    // In these seeds, a majority is behind on full disks, and needs checkpoints that do not fit.
+    // In these seeds, a majority is behind on full disks, and the checkpoints or hand-offs do not fit.
     let (first, count) = (number("SKINK_SIM_FIRST"), number("SKINK_SIM_COUNT"));
-    let seeds = [31, 73, 88].into_iter().filter(|_| first.is_none()).chain(first.unwrap_or(89)..);
+    let seeds = [31, 73, 88, 261, 488].into_iter().filter(|_| first.is_none()).chain(first.unwrap_or(89)..);
     let (mut seen, mut failures) = (SpaceEvents::default(), Vec::new());
     for (runs, seed) in (1..=count.unwrap_or(100)).zip(seeds) {
         let mut world = World::new(Plan {
@@ -271,7 +271,7 @@ fn removing_data_restores_service_on_full_disks() {
         seen.handoffs += world.machines.iter().map(|machine| machine.recoveries.handoffs).sum::<u64>();
         println!("seed {seed}: {seen:?}");
         let is_covered = ![seen.refused, seen.delayed, seen.over_reservation, seen.handoffs].contains(&0);
-        if count.is_none() && (runs >= 3 && is_covered || !failures.is_empty()) {
+        if count.is_none() && (runs >= 5 && is_covered || !failures.is_empty()) {
             break;
         }
         assert!(count.is_some() || runs < 100, "every kind of event must occur: {seen:?}");

@@ -32,9 +32,9 @@ pub(crate) use open::{MAX_SEGMENT_LEN, OpenDirectory, place};
 
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, Environment};
-use crate::error::Fault;
+use crate::error::{DecodeError, Fault};
 use crate::files;
-use crate::files::page::{self, PageError};
+use crate::files::page;
 use crate::version::ClusterVersion;
 use crate::wal::{LogFiles, LogOptions};
 use serde::{Deserialize, Serialize};
@@ -326,8 +326,8 @@ impl Directory {
         }
         let unsupported = |release| Fault::unsupported(&self.root, release);
         let format: Format = page::decode(MAGIC, &bytes).map_err(|error| match error {
-            PageError::Unsupported(release) => unsupported(release),
-            PageError::Corrupt(what) => Fault::corrupt(path, 0, what),
+            DecodeError::Unsupported(release) => unsupported(release),
+            DecodeError::Invalid(what) => Fault::corrupt(path, 0, what),
         })?;
         format.version.within(environment.supported_version).map_err(unsupported)?;
         Ok(Some(format))
@@ -341,11 +341,11 @@ impl Directory {
     pub fn check_release(&self, environment: &Environment) -> Result<(), Fault> {
         // A replica that waits for its peers has only a label.
         let read = self.read_format(environment).map(drop).or_else(|fault| match fault {
-            Fault::Incompatible(_) => Err(fault),
+            Fault::Incompatible { .. } => Err(fault),
             _ => label::read(environment, &self.root).map(drop),
         });
         match read {
-            Err(fault @ Fault::Incompatible(_)) => Err(fault),
+            Err(fault @ Fault::Incompatible { .. }) => Err(fault),
             _ => Ok(()),
         }
     }

@@ -5,6 +5,7 @@
 
 use crate::key::KeyBuf;
 use crate::version::UnsupportedVersion;
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -13,7 +14,7 @@ use thiserror::Error;
 #[derive(Debug, Error)]
 pub enum Fault {
     /// The disk is full and the operation had no effect. Retry once space is available.
-    #[error("the disk is full: {action} {}: {source}; {}, and writes will resume automatically", .path.display(), disk_space_advice(source))]
+    #[error("{}; {}, and writes will resume automatically", self.without_advice(), disk_space_advice(source))]
     Full {
         /// The operation that failed.
         action: &'static str,
@@ -23,7 +24,7 @@ pub enum Fault {
         source: io::Error,
     },
     /// An IO operation failed and the file's contents are unknown. The caller must stop.
-    #[error("{action} {}: {source}{}", .path.display(), advice(source))]
+    #[error("{}{}", self.without_advice(), advice(source))]
     Io {
         /// The operation that failed.
         action: &'static str,
@@ -35,14 +36,16 @@ pub enum Fault {
         source: io::Error,
     },
     /// A file is corrupt. The caller must not serve data from it.
-    #[error("{} is damaged at offset {offset}: {what}", .path.display())]
+    #[error("{}{}", self.without_advice(), .advice.as_ref().map_or(String::new(), |advice| format!("; {advice}")))]
     Corrupt {
         /// The file.
         path: PathBuf,
         /// The byte offset in the file.
         offset: u64,
         /// A description of the corruption.
-        what: String,
+        what: Box<str>,
+        /// What the operator can do, once that is known.
+        advice: Option<Box<str>>,
     },
     /// A hand-off has not yet delivered these nodes or anchors of a collection, and the command had no effect. The
     /// caller requests them from the donor and retries. The command needs the first, and probably the others.
@@ -62,8 +65,13 @@ pub enum Fault {
     #[error("{0}")]
     Bug(String),
     /// The data is intact, but needs another version of Skink. The caller must neither retry nor discard it.
-    #[error("{0}")]
-    Incompatible(String),
+    #[error("{cause}; {advice}")]
+    Incompatible {
+        /// What needs the other version.
+        cause: String,
+        /// What the operator can do.
+        advice: &'static str,
+    },
     /// The in-memory state cannot make progress, but the state on disk can. The caller must restart from the data
     /// directory.
     #[error("{0}")]
@@ -126,21 +134,40 @@ impl Fault {
     }
 
     /// Creates a [`Fault::Corrupt`].
-    pub fn corrupt(path: &Path, offset: u64, what: impl Into<String>) -> Fault {
-        Fault::Corrupt { path: path.to_path_buf(), offset, what: what.into() }
+    pub fn corrupt(path: &Path, offset: u64, what: impl Display) -> Fault {
+        Fault::Corrupt { path: path.to_path_buf(), offset, what: what.to_string().into(), advice: None }
+    }
+
+    /// Creates a [`Fault::Refused`].
+    pub fn refused(why: impl Display) -> Fault {
+        Fault::Refused(why.to_string())
+    }
+
+    /// Sets the advice of a [`Fault::Corrupt`], and returns any other fault as it is.
+    pub fn with_advice(mut self, text: &str) -> Fault {
+        if let Fault::Corrupt { advice, .. } = &mut self {
+            *advice = Some(text.into());
+        }
+        self
     }
 
     /// Creates the fault for a directory or file that another release wrote.
     pub fn unsupported(path: &Path, release: UnsupportedVersion) -> Fault {
-        let (path, advice) = (path.display(), release.advice());
-        Fault::Incompatible(format!("{path} was written by {release}, and is unchanged; {advice}"))
+        let cause = format!("{} was written by {release}, and is unchanged", path.display());
+        Fault::Incompatible { cause, advice: release.advice() }
     }
 
-    /// Returns the message without the advice that follows its first semicolon, for callers that give their own.
+    /// Returns the message without its advice, for callers that give their own.
     pub fn without_advice(&self) -> String {
-        let mut text = self.to_string();
-        text.truncate(text.find("; ").unwrap_or(text.len()));
-        text
+        match self {
+            Fault::Full { action, path, source } => format!("the disk is full: {action} {}: {source}", path.display()),
+            Fault::Io { action, path, source, .. } => format!("{action} {}: {source}", path.display()),
+            Fault::Corrupt { path, offset, what, .. } => {
+                format!("{} is damaged at offset {offset}: {what}", path.display())
+            }
+            Fault::Incompatible { cause, .. } => cause.clone(),
+            _ => self.to_string(),
+        }
     }
 
     /// Returns whether the operation was denied permission and so changed nothing. Always `false` for a sync, whose
@@ -179,6 +206,34 @@ impl Fault {
     /// Returns whether the same operation may succeed later without a repair.
     pub fn is_transient(&self) -> bool {
         matches!(self, Fault::Full { .. })
+    }
+}
+
+/// Why stored or received bytes cannot be decoded.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum DecodeError {
+    /// They are intact, but another release wrote them.
+    #[error("it was written by {0}; {advice}", advice = .0.advice())]
+    Unsupported(UnsupportedVersion),
+    /// They are invalid, as the text describes.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl DecodeError {
+    /// Returns the fault for a file that another release may have written. Such a file is refused: treating it as
+    /// corrupt and skipping it would roll back the state.
+    pub fn into_fault(self, path: &Path) -> Fault {
+        match self {
+            DecodeError::Unsupported(release) => Fault::unsupported(path, release),
+            DecodeError::Invalid(what) => Fault::corrupt(path, 0, what),
+        }
+    }
+}
+
+impl<T: Into<String>> From<T> for DecodeError {
+    fn from(what: T) -> DecodeError {
+        DecodeError::Invalid(what.into())
     }
 }
 

@@ -18,7 +18,7 @@ use compression::Compression;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::{self, Command, Reply, ScriptId};
 use skink_engine::engine::Engine;
-use skink_engine::error::Fault;
+use skink_engine::error::{DecodeError, Fault};
 use skink_engine::key::{Key, KeyHash, record_len};
 use skink_engine::position::Revision;
 use skink_engine::version::{ClusterVersion, Since};
@@ -142,7 +142,7 @@ pub struct PayloadError(String);
 impl From<PayloadError> for Fault {
     /// Payloads are decoded only after their checksum has matched, so the cause is not corruption.
     fn from(error: PayloadError) -> Fault {
-        Fault::Incompatible(format!("{error}; use the version of skink that wrote it"))
+        Fault::Incompatible { cause: error.to_string(), advice: "use the version of skink that wrote it" }
     }
 }
 
@@ -163,7 +163,7 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     if len > MAX_PLAIN_LEN || len / (1 << 17) > compressed.len() {
         return Err(fail(format!("invalid uncompressed length {len}")));
     }
-    decode_plain(&compression::decompress(compressed, len).map_err(fail)?.into())
+    decode_plain(&compression::decompress(compressed, len).map_err(|error| fail(error.to_string()))?.into())
 }
 
 /// Returns the bytes of a payload without its compression.
@@ -252,7 +252,7 @@ impl WriteError {
 pub type BatchOutcome = Result<Vec<Reply>, WriteError>;
 
 /// Verifies a payload against the length and checksum in its header.
-pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), String> {
+pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), DecodeError> {
     if let Content::Commands { payload_crc, payload_len, .. } = header.content
         && (payload_len as usize != payload.len() || payload_crc != crc32fast::hash(payload))
     {
@@ -269,7 +269,7 @@ pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), String> {
 pub(crate) fn commands(
     header: &Header,
     payload: &Bytes,
-    corrupt: impl FnOnce(String) -> Fault,
+    corrupt: impl FnOnce(DecodeError) -> Fault,
 ) -> Result<Vec<LocalCommand>, Fault> {
     check(header, payload).map_err(corrupt)?;
     Ok(decode(payload)?.into_iter().map(LocalCommand::ordered).collect())
@@ -315,7 +315,7 @@ mod tests {
             let content = Content::Commands { payload_len, payload_crc, max_written: 0, digests: Digests::Everything };
             let header = Header { id: BatchId { proxy: 1, incarnation: 1, sequence: 1 }, time_ms: 0, content };
             let fault = super::commands(&header, &payload.into(), |what| panic!("{what}")).unwrap_err();
-            assert!(matches!(&fault, Fault::Incompatible(text) if text.contains(says)), "{fault}");
+            assert!(matches!(&fault, Fault::Incompatible { .. } if fault.to_string().contains(says)), "{fault}");
         }
     }
 

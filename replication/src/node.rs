@@ -130,7 +130,7 @@ impl Node {
             Some((fast_forward, _)) => (fast_forward.progress(), &fast_forward.ordering),
             None => (Progress::at(manifest), &manifest.ordering),
         };
-        let metadata = OrderingMetadata::decode(encoded).map_err(Fault::Refused)?;
+        let metadata = OrderingMetadata::decode(encoded).map_err(Fault::refused)?;
         let is_restored = metadata.is_none() && progress.instance > Instance::ZERO;
         let log_position = fast_forward.as_ref().map(|(_, log_position)| *log_position);
         let start = StartPoint { progress: &progress, metadata, log_position };

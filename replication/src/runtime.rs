@@ -76,7 +76,7 @@ use bytes::Bytes;
 use clock::AgreedClock;
 use corruption::Corruption;
 use expiry_guard::ExpiryGuard;
-use job::{Answers, Queue, SHUTTING_DOWN};
+use job::{Answers, Queue};
 use joining::Joined;
 use leadership_transfer::LeadershipTransfer;
 use log_preparation::LogPreparation;
@@ -642,16 +642,14 @@ impl Replica {
 
     /// Reports corruption found by a read. A member of a cluster then repairs the segment.
     pub fn on_corruption(&self, fault: &Fault) {
-        if let Fault::Corrupt { path, offset, what } = fault {
-            self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what.as_str()));
+        if let Fault::Corrupt { path, offset, what, .. } = fault {
+            self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what));
         }
     }
 
     /// Requests a checkpoint; `reply` is called when it is durable.
     pub fn checkpoint(&self, reply: CheckpointReply) {
-        if let Err(Job::Checkpoint(reply)) = self.shared.push(Job::Checkpoint(reply)) {
-            reply(Err(SHUTTING_DOWN.into()));
-        }
+        self.shared.push(Job::Checkpoint(reply)).unwrap_or_else(Job::refuse);
     }
 
     /// Returns whether a read may use the local state as it is, if a stale answer will do. During a repair, segments are

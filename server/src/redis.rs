@@ -35,7 +35,7 @@ pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
 pub use commands::script::{ScriptName, ScriptRequest};
 pub use commands::transaction::transaction;
 pub use error::RequestError;
-pub(crate) use error::quote;
+pub(crate) use error::{invalid, quote};
 pub(crate) use key_specs::listed_keys;
 pub use key_specs::{KeySpec, Search};
 pub use request::{

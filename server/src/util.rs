@@ -4,6 +4,17 @@ pub(crate) mod hot_reload;
 pub(crate) mod log_limiter;
 pub(crate) mod signal;
 
+/// Why an operator's setting, rule or file is invalid. The caller reports it, and adds where it has come from.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct InvalidSetting(pub(crate) String);
+
+impl<T: Into<String>> From<T> for InvalidSetting {
+    fn from(problem: T) -> InvalidSetting {
+        InvalidSetting(problem.into())
+    }
+}
+
 /// Returns two lowercase hexadecimal digits for each byte.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes

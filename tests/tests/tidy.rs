@@ -244,6 +244,32 @@ fn no_placeholders_or_unexplained_ignores() {
     expect_none("no placeholders, no debug output, no ignored test without a reason", wrong);
 }
 
+/// Returns whether `code`, which has no spaces, names a `Result` whose error type is `String`.
+fn has_string_error(code: &str) -> bool {
+    code.match_indices("Result<").any(|(at, _)| {
+        let mut depth = 0;
+        let rest = code[at..].replace("->", "");
+        let end = rest.find(|c| {
+            depth += i32::from(c == '<') - i32::from(c == '>');
+            c == '>' && depth == 0
+        });
+        end.is_some_and(|end| rest[..end].trim_end_matches(',').ends_with(",String"))
+    })
+}
+
+#[test]
+fn errors_are_typed() {
+    assert!(has_string_error("Result<Result<Vec<u8>,String>,Fault>") && !has_string_error("Result<Map<u8,String>,E>"));
+    let is_product = |path: &str| {
+        LAYERS[..3].iter().any(|layer| path.starts_with(&format!("{layer}/src/"))) && !path.contains("/test")
+    };
+    let wrong = files("rs").into_iter().filter(|(path, text)| {
+        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        is_product(path) && has_string_error(&String::from_iter(product.lines().flat_map(|it| code(it).split(' '))))
+    });
+    expect_none("an error has a type that says what the caller must do", wrong.map(|(path, _)| path).collect());
+}
+
 /// A renamed test would otherwise leave its group unnoticed, and then fail on a busy machine.
 #[test]
 fn tests_that_run_alone_are_in_a_nextest_group() {

@@ -165,9 +165,8 @@ impl Repository {
             match Manifest::read(self.disk(), &folder) {
                 Ok(manifest) => return Ok(Some(Previous { folder, manifest })),
                 Err(fault @ Fault::Corrupt { .. }) => damage.push(fault),
-                Err(fault @ Fault::Incompatible(_)) => {
-                    let cause = fault.without_advice();
-                    return Err(Fault::Incompatible(format!("{cause}; take this release's backups into a new folder")));
+                Err(Fault::Incompatible { cause, .. }) => {
+                    return Err(Fault::Incompatible { cause, advice: "take this release's backups into a new folder" });
                 }
                 Err(fault) => return Err(fault),
             }
@@ -227,7 +226,7 @@ impl Repository {
         }
         let _no_readers = match readers::exclude(disk, folder)? {
             Ok(lock) => lock,
-            Err(reason) => return Ok(Some(reason)),
+            Err(reader) => return Ok(Some(reader.to_string())),
         };
         disk.rename(folder, &folder.with_extension(PRUNED)).map_err(Fault::io("renaming", folder))?;
         disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;

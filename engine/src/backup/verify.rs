@@ -171,7 +171,7 @@ fn incoming_bytes(environment: &Environment, directory: &Directory) -> u64 {
 fn note<T>(result: Result<T, Fault>, report: &mut VerifyReport) -> Result<Option<T>, Fault> {
     match result {
         Ok(value) => Ok(Some(value)),
-        Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_) | Fault::Incompatible(_))) => {
+        Err(fault @ (Fault::Corrupt { .. } | Fault::Refused(_) | Fault::Incompatible { .. })) => {
             report.damage.push(fault);
             Ok(None)
         }

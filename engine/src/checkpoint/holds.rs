@@ -117,10 +117,10 @@ fn read(environment: &Environment, directory: &Directory) -> BTreeMap<Instance, 
     let path = directory.holds_file();
     let decoded = match environment.disk.read(&path, MAX_FILE_LEN) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return BTreeMap::new(),
-        result => result.map_err(|error| error.to_string()).and_then(|bytes| Ok(page::decode(MAGIC, &bytes)?)),
+        result => result.and_then(|bytes| page::decode(MAGIC, &bytes).map_err(io::Error::other)),
     };
     decoded.unwrap_or_else(|error| {
-        tracing::warn!(path = %path.display(), error, "ignoring unreadable checkpoint holds");
+        tracing::warn!(path = %path.display(), error = error.to_string(), "ignoring unreadable checkpoint holds");
         BTreeMap::new()
     })
 }

@@ -6,7 +6,7 @@
 //! rarely to need an embedded database.
 
 use crate::env::{BLOCK, Disk, Environment, Open};
-use crate::error::Fault;
+use crate::error::{DecodeError, Fault};
 use crate::files;
 use crate::files::page;
 use parking_lot::Mutex;
@@ -228,8 +228,8 @@ fn write(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), Fault> {
 }
 
 /// Decodes a file's sequence number and entries.
-pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Facts), String> {
-    Ok(page::decode(MAGIC, bytes)?)
+pub(crate) fn decode(bytes: &[u8]) -> Result<(u64, Facts), DecodeError> {
+    page::decode(MAGIC, bytes)
 }
 
 #[cfg(test)]

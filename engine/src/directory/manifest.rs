@@ -5,8 +5,8 @@
 
 use crate::command::{Settings, ShardState};
 use crate::env::Disk;
-use crate::error::Fault;
-use crate::files::page::{self, PageError};
+use crate::error::{DecodeError, Fault};
+use crate::files::page;
 use crate::key::SegmentId;
 use crate::key::slot::SlotSet;
 use crate::position::{Instance, LogPosition};
@@ -154,12 +154,12 @@ impl Manifest {
     /// Decodes a manifest file.
     ///
     /// # Errors
-    /// Returns a description of the problem if the file is invalid.
-    pub fn decode(bytes: &[u8]) -> Result<Manifest, String> {
+    /// The file is invalid, or another release wrote it.
+    pub fn decode(bytes: &[u8]) -> Result<Manifest, DecodeError> {
         Ok(Manifest::decode_with_tail::<()>(bytes)?.0)
     }
 
-    fn decode_with_tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Manifest, T), PageError> {
+    fn decode_with_tail<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Manifest, T), DecodeError> {
         let ((manifest, tail), padding) = page::decode_with_padding::<(Manifest, T)>(MAGIC, bytes)?;
         let problem = if padding.iter().any(|&byte| byte != 0) {
             "its padding is not zero".into()
@@ -170,7 +170,7 @@ impl Manifest {
         } else {
             return Ok((manifest, tail));
         };
-        Err(PageError::Corrupt(problem))
+        Err(DecodeError::Invalid(problem))
     }
 
     /// Returns the cluster's part in a split.
@@ -259,8 +259,8 @@ mod tests {
         for good in [manifest(2, Vec::new()), manifest(2, vec![7; MAX_ORDERING_LEN])] {
             assert_eq!(Manifest::decode(&good.encode()), Ok(good));
         }
-        assert!(Manifest::decode(&manifest(3, Vec::new()).encode()).unwrap_err().contains("segments"));
+        assert!(Manifest::decode(&manifest(3, Vec::new()).encode()).unwrap_err().to_string().contains("segments"));
         let long = manifest(2, vec![7; MAX_ORDERING_LEN + 1]);
-        assert!(Manifest::decode(&long.encode()).unwrap_err().contains("1048577 bytes"));
+        assert!(Manifest::decode(&long.encode()).unwrap_err().to_string().contains("1048577 bytes"));
     }
 }

@@ -58,7 +58,7 @@ impl OpenDirectory {
             }
             None => limits.check_shape(options.segments, options.log_file_len, options.max_value_len),
         }
-        .map_err(Fault::Refused)?;
+        .map_err(Fault::refused)?;
         let check_names = || names::check(&environment, &directory);
         let (format, log_files, writer) = match format {
             Some(format) if format.stage == Stage::BeingRestored => return Err(directory.half_restored()),
@@ -97,8 +97,9 @@ impl OpenDirectory {
     pub(crate) fn record_version(&self, version: ClusterVersion) -> Result<(), Fault> {
         let _one_at_a_time = self.format_lock.lock();
         if version > self.decided_version() {
-            version.within(self.environment.supported_version).map_err(|release| {
-                Fault::Incompatible(format!("the cluster has been upgraded to {release}; {}", release.advice()))
+            version.within(self.environment.supported_version).map_err(|release| Fault::Incompatible {
+                cause: format!("the cluster has been upgraded to {release}"),
+                advice: release.advice(),
             })?;
             hard_links::replace_format(&self.environment, &self.directory, &Format { version, ..self.format })?;
             self.decided_version.set(version);

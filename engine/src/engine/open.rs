@@ -114,7 +114,7 @@ impl Engine {
             None => BackupBacked::default(),
         };
         let limits = environment.disk.limits();
-        limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::Refused)?;
+        limits.check_segments(manifest.segments.iter().map(|cut| cut.length)).map_err(Fault::refused)?;
         let place = Place { backup_backed: Arc::new(backup_backed), checkpoint: Arc::new(Mutex::new(newest)), ..place };
         let (mut obsolete_files, mut missing) = reconcile_segments(&place, &manifest, &directory.segments_aside())?;
         let free = environment.disk.free_bytes(directory.root()).map_err(Fault::io("inspecting", directory.root()))?;

@@ -72,44 +72,44 @@ impl Limits {
     }
 
     /// Whether a data directory of this shape can be used; the error names the limit and the value that it needs.
-    pub(crate) fn check_shape(self, segments: u16, log_file_len: u64, max_value_len: u32) -> Result<(), String> {
+    pub(crate) fn check_shape(self, segments: u16, log_file_len: u64, max_value_len: u32) -> io::Result<()> {
         // Two generations of every segment: the current one, and a pinned one.
         let mappings = OTHER_MAPPINGS + 2 * MAPPINGS_PER_GENERATION * u64::from(segments);
         if self.mappings < mappings {
             let limit = self.mappings;
-            return Err(format!(
+            return Err(io::Error::other(format!(
                 "vm.max_map_count is {limit}, and {segments} segments need {mappings}: raise it with sysctl -w \
                  vm.max_map_count={mappings}"
-            ));
+            )));
         }
         // Writes are refused when a segment reaches three quarters of the limit; those in flight must still fit.
         self.check_file_len(log_file_len.max(8 * u64::from(max_value_len)))
     }
 
     /// Checks that existing segment files of these lengths fit within the limits.
-    pub(crate) fn check_segments(self, lens: impl Iterator<Item = u64> + Clone) -> Result<(), String> {
+    pub(crate) fn check_segments(self, lens: impl Iterator<Item = u64> + Clone) -> io::Result<()> {
         let total: u64 = lens.clone().sum();
         if total > self.mapping_budget() / 2 {
-            return Err(format!(
+            return Err(io::Error::other(format!(
                 "the address space limit (RLIMIT_AS) is {} MiB, and {} MiB of segment files need {} MiB: raise \
                  it with ulimit -v, or LimitAS in a systemd unit",
                 self.address_space >> 20,
                 total >> 20,
                 (total >> 20) * 8
-            ));
+            )));
         }
         self.check_file_len(lens.max().unwrap_or(0))
     }
 
-    fn check_file_len(self, needed: u64) -> Result<(), String> {
+    fn check_file_len(self, needed: u64) -> io::Result<()> {
         if self.file_len >= needed {
             return Ok(());
         }
-        Err(format!(
+        Err(io::Error::other(format!(
             "the file size limit (RLIMIT_FSIZE) is {} bytes, and this data directory needs {needed}: raise it \
              with ulimit -f, or LimitFSIZE in a systemd unit",
             self.file_len
-        ))
+        )))
     }
 
     /// The error for a mapping that does not fit.
@@ -161,19 +161,25 @@ mod tests {
 
     #[test]
     fn refusals_name_the_limit_and_the_value_needed() {
-        assert_eq!(SMALL.check_shape(128, 64 << 20, 16 << 20), Ok(()));
-        assert!(SMALL.check_shape(256, 64 << 20, 1).unwrap_err().contains("vm.max_map_count=5632"));
-        assert!(SMALL.check_shape(1, 512 << 20, 1).unwrap_err().contains("needs 536870912: raise it with ulimit -f"));
+        SMALL.check_shape(128, 64 << 20, 16 << 20).unwrap();
+        assert!(SMALL.check_shape(256, 64 << 20, 1).unwrap_err().to_string().contains("vm.max_map_count=5632"));
+        assert!(
+            SMALL
+                .check_shape(1, 512 << 20, 1)
+                .unwrap_err()
+                .to_string()
+                .contains("needs 536870912: raise it with ulimit -f")
+        );
         let check = |count, len| SMALL.check_segments(std::iter::repeat_n(len, count));
-        assert!(check(16, 128 << 20).unwrap_err().contains("need 16384 MiB: raise it with ulimit -v"));
-        assert!(check(1, 257 << 20).unwrap_err().contains("RLIMIT_FSIZE"));
+        assert!(check(16, 128 << 20).unwrap_err().to_string().contains("need 16384 MiB: raise it with ulimit -v"));
+        assert!(check(1, 257 << 20).unwrap_err().to_string().contains("RLIMIT_FSIZE"));
     }
 
     #[test]
     fn writes_stop_before_a_restart_would_be_refused() {
         assert!(SMALL.check_growth(1 << 30).is_ok());
         assert!(SMALL.check_growth(1025 << 20).is_err_and(|error| is_disk_full(&error)));
-        assert_eq!(SMALL.check_segments(std::iter::repeat_n(128 << 20, 12)), Ok(()));
+        SMALL.check_segments(std::iter::repeat_n(128 << 20, 12)).unwrap();
     }
 
     #[test]

@@ -10,44 +10,14 @@
 //!
 //! Integers are little-endian. A page is padded with zeros to 4 KiB; a small file ends after the CRC.
 
-use crate::error::Fault;
-use crate::version::{ClusterVersion, UnsupportedVersion};
+use crate::error::DecodeError;
+use crate::version::ClusterVersion;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::path::Path;
-use thiserror::Error;
 
 /// Length of a header page, in bytes.
 pub const PAGE_LEN: usize = 4096;
 const BODY: usize = 16;
-
-/// Why a small file or a header page cannot be decoded.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum PageError {
-    /// It is intact, but another release wrote it.
-    #[error("it was written by {0}; {advice}", advice = .0.advice())]
-    Unsupported(UnsupportedVersion),
-    /// It is corrupt, as the text describes.
-    #[error("{0}")]
-    Corrupt(String),
-}
-
-impl PageError {
-    /// Returns the fault for a file that another release may have written. Such a file is refused: treating it as
-    /// corrupt and skipping it would roll back the state.
-    pub fn into_fault(self, path: &Path) -> Fault {
-        match self {
-            PageError::Unsupported(release) => Fault::unsupported(path, release),
-            PageError::Corrupt(what) => Fault::corrupt(path, 0, what),
-        }
-    }
-}
-
-impl From<PageError> for String {
-    fn from(error: PageError) -> String {
-        error.to_string()
-    }
-}
 
 /// Encodes a small file that is the same at all cluster versions.
 ///
@@ -89,7 +59,7 @@ pub fn encode_page<T: Serialize>(magic: &[u8; 8], fields: &T) -> Vec<u8> {
 ///
 /// # Errors
 /// The bytes are corrupt, or another release wrote them.
-pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, PageError> {
+pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, DecodeError> {
     decode_with_padding(magic, bytes).map(|(fields, _)| fields)
 }
 
@@ -97,21 +67,21 @@ pub fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, P
 pub fn decode_with_padding<'b, T: DeserializeOwned>(
     magic: &[u8; 8],
     bytes: &'b [u8],
-) -> Result<(T, &'b [u8]), PageError> {
+) -> Result<(T, &'b [u8]), DecodeError> {
     // Check the version after the checksum, so that a flipped bit is not mistaken for another version.
-    let (version, body, padding) = open(magic, bytes).map_err(PageError::Corrupt)?;
-    ClusterVersion::try_from(u16::try_from(version).unwrap_or(u16::MAX)).map_err(PageError::Unsupported)?;
+    let (version, body, padding) = open(magic, bytes)?;
+    ClusterVersion::try_from(u16::try_from(version).unwrap_or(u16::MAX)).map_err(DecodeError::Unsupported)?;
     let fields = postcard::from_bytes(body)
-        .map_err(|error| PageError::Corrupt(format!("its header cannot be decoded: {error}")))?;
+        .map_err(|error| DecodeError::Invalid(format!("its header cannot be decoded: {error}")))?;
     Ok((fields, padding))
 }
 
 /// Verifies the magic and the checksum, and returns the format version, the body and the bytes after the checksum.
-fn open<'b>(magic: &[u8; 8], bytes: &'b [u8]) -> Result<(u32, &'b [u8], &'b [u8]), String> {
+fn open<'b>(magic: &[u8; 8], bytes: &'b [u8]) -> Result<(u32, &'b [u8], &'b [u8]), DecodeError> {
     let name = String::from_utf8_lossy(magic);
     let word = |at: usize| bytes.get(at..at + 4).and_then(|word| word.try_into().ok()).map(u32::from_le_bytes);
     if bytes.get(..8) != Some(&magic[..]) {
-        return Err(format!("it does not start with {name:?}: not a file of this kind, or overwritten"));
+        return Err(format!("it does not start with {name:?}: not a file of this kind, or overwritten").into());
     }
     let (Some(version), Some(len)) = (word(8), word(12)) else {
         return Err("its header is truncated".into());
@@ -126,7 +96,8 @@ fn open<'b>(magic: &[u8; 8], bytes: &'b [u8]) -> Result<(u32, &'b [u8], &'b [u8]
 
 #[cfg(test)]
 mod tests {
-    use super::{PAGE_LEN, PageError, UnsupportedVersion, decode, encode, encode_page};
+    use super::{DecodeError, PAGE_LEN, decode, encode, encode_page};
+    use crate::version::UnsupportedVersion;
 
     #[test]
     fn page_round_trips_and_detects_corruption() {
@@ -139,7 +110,7 @@ mod tests {
             let mut damaged = small.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             let decoded = decode::<(u64, String)>(b"SKINKTST", &damaged);
-            assert!(matches!(decoded, Err(PageError::Corrupt(_))), "bit {bit}: {decoded:?}");
+            assert!(matches!(decoded, Err(DecodeError::Invalid(_))), "bit {bit}: {decoded:?}");
         }
         for len in 0..small.len() {
             assert!(decode::<(u64, String)>(b"SKINKTST", &small[..len]).is_err());
@@ -154,7 +125,7 @@ mod tests {
             let end = page.len() - 4;
             let crc = crc32fast::hash(&page[..end]);
             page[end..].copy_from_slice(&crc.to_le_bytes());
-            assert_eq!(decode::<u8>(b"SKINKTST", &page), Err(PageError::Unsupported(release)));
+            assert_eq!(decode::<u8>(b"SKINKTST", &page), Err(DecodeError::Unsupported(release)));
         }
     }
 }

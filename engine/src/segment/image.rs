@@ -22,6 +22,7 @@ pub use builder::ImageBuilder;
 
 use super::record::Pointer;
 use crate::env::map::{Needed, PrivateBytes};
+use crate::error::DecodeError;
 use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, RECORD_ALIGN, SegmentId};
 use serde::{Deserialize, Serialize};
@@ -65,8 +66,8 @@ impl ImageHeader {
         page::encode_page(MAGIC, self)
     }
 
-    fn decode(bytes: &[u8]) -> Result<ImageHeader, String> {
-        Ok(page::decode(MAGIC, bytes)?)
+    fn decode(bytes: &[u8]) -> Result<ImageHeader, DecodeError> {
+        page::decode(MAGIC, bytes)
     }
 }
 
@@ -368,12 +369,12 @@ impl Image {
     ///
     /// # Errors
     /// A description of the corruption.
-    pub fn open(bytes: PrivateBytes) -> Result<(ImageHeader, Image), String> {
+    pub fn open(bytes: PrivateBytes) -> Result<(ImageHeader, Image), DecodeError> {
         let header = ImageHeader::decode(&bytes)?;
         let dimensions = Dimensions { home_buckets: header.home_buckets as usize, entries: header.entries as usize };
         let expected = PAGE_LEN + dimensions.sorted_at(dimensions.entries);
         if bytes.len() != expected {
-            return Err(format!("index image has {} bytes, expected {expected}", bytes.len()));
+            return Err(format!("index image has {} bytes, expected {expected}", bytes.len()).into());
         }
         // The lines' checksums come first, so that the file's checksum vouches for them.
         let image = Image::new(bytes, PAGE_LEN, dimensions);

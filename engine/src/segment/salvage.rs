@@ -257,8 +257,9 @@ impl<'p> SegmentSalvage<'p> {
         for (index, (key, Version { record, file, .. })) in kept.iter().enumerate() {
             let (hash, file) = (self.hash(key), &mut self.files[*file]);
             let Some(value) = file.value(record.offset, &record.head)? else {
-                let what = "the disk returned other bytes on a second read; copy the directory to another disk first";
-                return Err(Fault::corrupt(&file.path, record.offset, what));
+                let what = "the disk returned other bytes on a second read";
+                let fault = Fault::corrupt(&file.path, record.offset, what);
+                return Err(fault.with_advice("copy the directory to another disk first"));
             };
             let Head { value_type, revision, expires_at_ms, .. } = record.head;
             let head = Head::new(key.as_key(), &Content { value: Some(value), value_type, revision, expires_at_ms });

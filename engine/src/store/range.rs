@@ -245,8 +245,8 @@ impl PinnedCut {
         f: impl FnOnce(&mut crate::segment::Installed) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         match self.corrupt.iter().find(|(id, _)| id.index() == segment) {
-            Some((_, Fault::Corrupt { path, offset, what })) => {
-                return Err(Fault::corrupt(path, *offset, what.clone()));
+            Some((_, Fault::Corrupt { path, offset, what, .. })) => {
+                return Err(Fault::corrupt(path, *offset, what));
             }
             Some((_, fault)) => return Err(Fault::Refused(fault.to_string())),
             None => {}

@@ -507,7 +507,7 @@ impl<'f> BodyReader<'f> {
 }
 
 /// Returns a corruption fault with the file and offset of a WAL position.
-pub fn damaged(files: &LogFiles, position: LogPosition, what: impl Into<String>) -> Fault {
+pub fn damaged(files: &LogFiles, position: LogPosition, what: impl std::fmt::Display) -> Fault {
     let first = files.first_of(position);
     Fault::corrupt(&files.path_of(first), position.since(first), what)
 }

@@ -275,7 +275,7 @@ fn check_manifests_of_other_releases() {
         *crc = crc32fast::hash(checked).to_le_bytes();
         disk.open(&path, Open::ReadWrite).unwrap().write_all_at(&bytes, 0).unwrap();
         let refusal = Engine::open(environment, root(), OPTIONS).err().unwrap();
-        assert!(matches!(&refusal, Fault::Incompatible(text) if text.contains(release)), "{refusal}");
+        assert!(matches!(&refusal, Fault::Incompatible { .. } if refusal.to_string().contains(release)), "{refusal}");
     }
 }
 

@@ -85,16 +85,19 @@ pub(crate) fn compress_bounded(prefix: Vec<u8>, commands: &[&Command], max_len: 
 }
 
 /// Decompresses a payload of known length, allocating at most `len` bytes.
-pub(crate) fn decompress(compressed: &[u8], len: usize) -> Result<Vec<u8>, String> {
+pub(crate) fn decompress(compressed: &[u8], len: usize) -> io::Result<Vec<u8>> {
     let payload = DECOMPRESSOR.with_borrow_mut(|kept| {
         let decompressor = match kept {
             Some(decompressor) => decompressor,
             None => kept.insert(Decompressor::new()?),
         };
         decompressor.decompress(compressed, len)
-    });
-    let payload = payload.map_err(|error| error.to_string())?;
-    if payload.len() == len { Ok(payload) } else { Err(format!("got {} bytes, expected {len}", payload.len())) }
+    })?;
+    if payload.len() == len {
+        Ok(payload)
+    } else {
+        Err(io::Error::other(format!("got {} bytes, expected {len}", payload.len())))
+    }
 }
 
 #[cfg(test)]

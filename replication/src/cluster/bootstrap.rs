@@ -20,6 +20,7 @@ use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
 use skink_engine::engine::ShardEntry;
+use skink_engine::error::DecodeError;
 use skink_engine::key::slot::SlotSet;
 use skink_engine::position::Instance;
 use skink_engine::version::ClusterVersion;
@@ -82,7 +83,7 @@ impl Label {
     ///
     /// # Errors
     /// The bytes are malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Label, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Label, DecodeError> {
         decode_body("a label", bytes)
     }
 
@@ -144,7 +145,7 @@ impl Announcement {
     ///
     /// # Errors
     /// The bytes are malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Announcement, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Announcement, DecodeError> {
         decode_body("an announcement", bytes)
     }
 
@@ -163,6 +164,11 @@ impl Announcement {
 pub(crate) fn describe_slots(slots: Option<SlotSet>) -> String {
     slots.map_or("not in a shard".into(), |slots| format!("in the shard with slots {slots}"))
 }
+
+/// Why this replica cannot join a peer's cluster or found one with it. The text tells the operator what to do.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Mismatch(String);
 
 /// The outcome of bootstrap: the cluster that a replica belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -189,11 +195,11 @@ impl Found {
     }
 }
 
-fn decode_body<'a, T: Deserialize<'a>>(what: &str, body: &'a [u8]) -> Result<T, String> {
+fn decode_body<'a, T: Deserialize<'a>>(what: &str, body: &'a [u8]) -> Result<T, DecodeError> {
     match postcard::take_from_bytes(body) {
         Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(format!("{} bytes follow {what}", rest.len())),
-        Err(error) => Err(format!("{what} cannot be decoded: {error}")),
+        Ok((_, rest)) => Err(format!("{} bytes follow {what}", rest.len()).into()),
+        Err(error) => Err(format!("{what} cannot be decoded: {error}").into()),
     }
 }
 
@@ -281,28 +287,27 @@ impl Bootstrap {
     /// Handles a peer's announcement. Returns the cluster that this replica belongs to, once that is known.
     ///
     /// # Errors
-    /// The two replicas were started for different clusters, or this replica has not been added yet. The text is meant
-    /// for the operator.
-    pub fn heard(&mut self, from: ReplicaId, announcement: &Announcement) -> Result<Option<Found>, String> {
+    /// The two replicas were started for different clusters, or this replica has not been added yet.
+    pub fn heard(&mut self, from: ReplicaId, announcement: &Announcement) -> Result<Option<Found>, Mismatch> {
         let slots = self.shard.map(|shard| shard.slots);
         if announcement.slots() != slots {
-            return Err(format!(
+            return Err(Mismatch(format!(
                 "replica {from} is {}, and this one is {}: give all members of a cluster the same --shard and \
                  --shard-map, also in `skink restore`, and check the addresses in --cluster",
                 describe_slots(announcement.slots()),
                 describe_slots(slots)
-            ));
+            )));
         }
         if let Some(founding) = &announcement.founding {
             let own = self.own;
             let configuration = announcement.members_in_force().filter(|configuration| configuration.has_member(own));
             let Some(configuration) = configuration else {
                 let folder = if self.restored.is_some() { "start it with an empty folder, and " } else { "" };
-                return Err(format!(
+                return Err(Mismatch(format!(
                     "replica {from} is part of a cluster that replica {own} is not a member of: {folder}add it with \
                      `skink replica add {own}=HOST:PORT`, using the address at which its peers reach it; if it should \
                      not be a member, correct --replica and --cluster"
-                ));
+                )));
             };
             let known = announcement.incarnations.iter().find(|(replica, _)| *replica == own);
             let last_incarnation = known.map_or(FOUNDERS_INCARNATION, |(_, incarnation)| *incarnation);
@@ -314,11 +319,11 @@ impl Bootstrap {
                 let members: Vec<String> = members.iter().map(ToString::to_string).collect();
                 members.join(", ")
             };
-            return Err(format!(
+            return Err(Mismatch(format!(
                 "replica {from} was started for the members {}, this one for {}: start all with the same --cluster",
                 list(&announcement.members),
                 list(&self.members)
-            ));
+            )));
         }
         if announcement.restored != self.restored {
             let state = |restored: &Option<Restored>| match restored {
@@ -327,21 +332,21 @@ impl Bootstrap {
                     format!("was restored as of {instance} (state {digest:016x})")
                 }
             };
-            return Err(format!(
+            return Err(Mismatch(format!(
                 "the directory of replica {from} {}, this one {}: begin with empty directories, or restore the \
                  same backup for each replica, with the same --revision-steps and --reset-clock. After --force-new-cluster or --shift-deadlines, restore \
                  the others from the first one's new directory",
                 state(&announcement.restored),
                 state(&self.restored)
-            ));
+            )));
         }
         let is_from_split = [self.shard, announcement.shard].iter().flatten().any(|shard| shard.is_from_split);
         if is_from_split && self.restored.is_none() {
-            return Err(format!(
+            return Err(Mismatch(format!(
                 "replica {from} and this one are empty, but their shard comes from a split and must not be founded \
                  empty: stop its replicas, remove their folders, and create each with `skink restore BACKUP --data DIR \
                  --shard NAME --shard-map FILE`. If the shard exists already, start its other members"
-            ));
+            )));
         }
         self.empty.insert(from, announcement.disk);
         Ok(self.found())
@@ -411,9 +416,9 @@ mod tests {
         assert_eq!(second.heard(replica(1), &announcement), Ok(Some(found)));
         let mut other = with(2, Restored { digest: 6, ..restored(9) });
         let error = other.heard(replica(1), &with(1, restored(9)).announcement()).unwrap_err();
-        assert!(error.contains("restore the same backup for each replica"), "{error}");
+        assert!(error.0.contains("restore the same backup for each replica"), "{error}");
         let error = formation(2, 22, &[1, 2]).heard(replica(1), &with(1, restored(9)).announcement()).unwrap_err();
-        assert!(error.contains("replica 1 was restored as of 9") && error.contains("this one is empty"), "{error}");
+        assert!(error.0.contains("replica 1 was restored as of 9") && error.0.contains("this one is empty"), "{error}");
     }
 
     fn shard(own: u8, slots: &str, is_from_split: bool) -> Bootstrap {
@@ -439,7 +444,7 @@ mod tests {
             (hear(shard(1, "0-9", true), shard(2, "0-9", false)), "must not be founded empty"),
             (hear(shard(1, "0-9", false), shard(2, "0-9", true)), "must not be founded empty"),
         ] {
-            assert!(result.as_ref().is_err_and(|error| error.contains(expected)), "{expected}: {result:?}");
+            assert!(result.as_ref().is_err_and(|error| error.0.contains(expected)), "{expected}: {result:?}");
         }
         assert_eq!(shard(1, "0-9", true).heard(replica(2), &running).unwrap().unwrap().founding, founding);
     }
@@ -511,7 +516,7 @@ mod tests {
         let mut first = formation(1, 11, &[1, 2, 3]);
         let other = formation(2, 22, &[1, 2]);
         let error = first.heard(replica(2), &other.announcement()).unwrap_err();
-        assert!(error.contains("members 1, 2, this one for 1, 2, 3"), "{error}");
+        assert!(error.0.contains("members 1, 2, this one for 1, 2, 3"), "{error}");
     }
 
     #[test]
@@ -521,7 +526,7 @@ mod tests {
         let Found { founding, configuration, .. } = founder.heard(replica(2), &other.announcement()).unwrap().unwrap();
         let mut added = formation(3, 33, &[1, 2, 3]);
         let error = added.heard(replica(2), &formed(&founding, &other)).unwrap_err();
-        assert!(error.contains("skink replica add 3=HOST:PORT"), "{error}");
+        assert!(error.0.contains("skink replica add 3=HOST:PORT"), "{error}");
         let change = MembershipChange::Add { replica: replica(3), address: "c:1".into() };
         let next = change.stop_sign(&configuration).unwrap();
         let next = Configuration::after(&next, Instance::new(7).unwrap()).unwrap();

@@ -5,6 +5,7 @@ pub(crate) mod fast_forward;
 use crate::paxos::{Ballot, CheckpointMetadata, Configuration, ReplicaId};
 use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
+use skink_engine::error::DecodeError;
 use skink_engine::position::Instance;
 
 /// Fingerprints of the most recent decided entries.
@@ -60,11 +61,11 @@ pub struct OrderingMetadata {
 
 const VERSION: u8 = 3;
 
-fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, String> {
+fn decode<T: for<'d> Deserialize<'d>>(body: &[u8]) -> Result<T, DecodeError> {
     match postcard::take_from_bytes(body) {
         Ok((metadata, [])) => Ok(metadata),
-        Ok((_, rest)) => Err(format!("{} trailing bytes after the consensus state", rest.len())),
-        Err(error) => Err(format!("cannot decode the consensus state: {error}")),
+        Ok((_, rest)) => Err(format!("{} trailing bytes after the consensus state", rest.len()).into()),
+        Err(error) => Err(format!("cannot decode the consensus state: {error}").into()),
     }
 }
 
@@ -78,14 +79,15 @@ impl OrderingMetadata {
     ///
     /// # Errors
     /// Returns a description if the input is malformed or has an unsupported version.
-    pub fn decode(bytes: &[u8]) -> Result<Option<OrderingMetadata>, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Option<OrderingMetadata>, DecodeError> {
         match bytes.split_first() {
             None => Ok(None),
             Some((&VERSION, body)) => decode(body).map(Some),
             Some((version, _)) => Err(format!(
                 "the checkpoint was written by another build of Skink: its consensus state has format version \
                  {version}, and this build reads only version {VERSION}"
-            )),
+            )
+            .into()),
         }
     }
 
@@ -110,7 +112,7 @@ mod tests {
         let new = OrderingMetadata { configuration, promise, incarnations: vec![(replica(4), 300)], history };
         let bytes =
             [3, 3, 2, 1, 4, 172, 2, 1, 4, 3, b'c', b':', b'1', 7, 4, 1, 4, 172, 2, 173, 2, 1, 5, 3, 1, 7, 4, 172, 2];
-        assert!(OrderingMetadata::decode(&[2, 3]).unwrap_err().contains("format version 2"));
+        assert!(OrderingMetadata::decode(&[2, 3]).unwrap_err().to_string().contains("format version 2"));
         assert_eq!(new.encode(), bytes);
         assert_eq!(OrderingMetadata::decode(&bytes), Ok(Some(new)));
         for len in 1..bytes.len() {

@@ -2,6 +2,8 @@
 
 mod stop_safety;
 
+pub use stop_safety::QuorumRisk;
+
 use crate::batch::admission::Presence;
 use crate::paxos::ReplicaId;
 use crate::types::address::Advertised;

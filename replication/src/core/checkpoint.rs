@@ -14,7 +14,7 @@
 pub(crate) mod digests;
 mod early;
 
-use crate::batch::LocalBatch;
+use crate::batch::{LocalBatch, Refusal};
 use crate::core::Core;
 use crate::core::context::Context;
 use crate::core::context::output::{CheckpointReply, Output};
@@ -165,7 +165,7 @@ impl Checkpoints {
     /// Fails all waiting callers with `why`.
     fn fail_waiters(&mut self, why: &str) {
         for reply in self.markers.values_mut().chain([&mut self.wanted]).flat_map(std::mem::take) {
-            reply(Err(why.into()));
+            reply(Err(Refusal::Unavailable(why.into())));
         }
     }
 
@@ -181,7 +181,7 @@ impl Checkpoints {
         reply: CheckpointReply,
     ) {
         match ordering.refusal(&cx.peers) {
-            Some(refusal) => reply(Err(refusal.to_string())),
+            Some(refusal) => reply(Err(refusal)),
             None => self.wanted.push(reply),
         }
         cx.wake();
@@ -296,7 +296,8 @@ impl Checkpoints {
             self.cut(core, replies, turn);
         } else {
             // Startup is replaying the rest of an old configuration. The next cut is at its stop sign.
-            replies.into_iter().for_each(|reply| reply(Err("the membership has changed: try again".into())));
+            let refusal = Refusal::Unavailable("the membership has changed: try again".into());
+            replies.into_iter().for_each(|reply| reply(Err(refusal.clone())));
         }
     }
 

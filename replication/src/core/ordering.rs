@@ -334,7 +334,7 @@ impl Ordering {
             (None, Some(position)) => Bytes::from(reader.read(position)?),
             (None, None) => return Ok(None),
         };
-        let corrupt = |what: String| match position {
+        let corrupt = |what| match position {
             Some(position) => skink_engine::wal::damaged(files, position, what),
             None => Fault::InvalidPeerData(format!("invalid payload from another replica: {what}")),
         };

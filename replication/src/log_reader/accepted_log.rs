@@ -13,7 +13,7 @@ use skink_engine::directory::label;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::directory::{Directory, Format};
 use skink_engine::env::Environment;
-use skink_engine::error::Fault;
+use skink_engine::error::{DecodeError, Fault};
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{self, BodyReader, Frame, FrameKind, LogFiles, LogScan};
 use std::collections::HashMap;
@@ -160,13 +160,14 @@ struct Frames {
 
 impl Frames {
     fn add(&mut self, files: &LogFiles, frame: &Frame) {
-        let added = OrderingFrame::decode(&frame.body).map_err(|error| error.to_string()).and_then(|it| self.apply(it));
+        let added =
+            OrderingFrame::decode(&frame.body).map_err(|error| error.to_string().into()).and_then(|it| self.apply(it));
         if let Err(what) = added {
             self.log.end.get_or_insert(Break::Corruption(wal::damaged(files, frame.position, what)));
         }
     }
 
-    fn apply(&mut self, frame: OrderingFrame) -> Result<(), String> {
+    fn apply(&mut self, frame: OrderingFrame) -> Result<(), DecodeError> {
         self.payloads.extend(frame.payloads.iter().copied());
         if frame.configuration < self.configuration {
             return Ok(());
@@ -200,7 +201,7 @@ pub(crate) fn membership(
     directory: &Directory,
     manifest: &Manifest,
 ) -> Result<(Configuration, bool), Fault> {
-    let facts = OrderingMetadata::decode(&manifest.ordering).map_err(Fault::Refused)?;
+    let facts = OrderingMetadata::decode(&manifest.ordering).map_err(Fault::refused)?;
     let label = match label::read(environment, directory.root()) {
         Err(Fault::Corrupt { .. }) if facts.is_some() => None,
         result => result?,

@@ -32,7 +32,7 @@ pub fn archive(engine: &Engine, first: &Configuration, cut: &Cut, pause: &mut dy
         // A donor's checkpoint was installed meanwhile.
         return Ok(());
     }
-    let recorded = OrderingMetadata::decode(&manifest.ordering).map_err(Fault::Refused)?.map(|it| it.configuration);
+    let recorded = OrderingMetadata::decode(&manifest.ordering).map_err(Fault::refused)?.map(|it| it.configuration);
     let configuration = recorded.filter(|it| it.id() >= first.id()).unwrap_or_else(|| first.clone());
     let (scan, scanned) = wal::salvage_live(files, manifest.log_position);
     let log = AcceptedLog::read(files, &scan, &manifest, configuration);

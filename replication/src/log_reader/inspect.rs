@@ -1,7 +1,7 @@
 //! Reads a data directory's dependency log (section V.A of the paper), which lists the batches after the newest
 //! checkpoint, without starting a replica.
 
-use crate::paxos::{Entry, OrderingFrame};
+use crate::paxos::{Entry, FrameError, OrderingFrame};
 use crate::types::header::{Content, Digests, Header};
 use skink_engine::command::ShardState;
 use skink_engine::directory::Directory;
@@ -73,7 +73,7 @@ impl DependencyLogReport {
         let scan = wal::scan(&files, manifest.log_position, false)?;
         let mut found: BTreeMap<Instance, OldBatch> = BTreeMap::new();
         for frame in scan.frames.iter().filter(|frame| frame.kind == FrameKind::Ordering) {
-            let damaged = |what: String| wal::damaged(&files, frame.position, what);
+            let damaged = |what| wal::damaged(&files, frame.position, what);
             read_frame(frame, manifest.instance, &mut found).map_err(damaged)?;
         }
         let mut touches: HashMap<u32, u32> = HashMap::new();
@@ -135,13 +135,13 @@ pub(crate) fn newest_checkpoint(environment: &Environment, directory: &Directory
     }
 }
 
-fn read_frame(frame: &Frame, checkpoint: Instance, found: &mut BTreeMap<Instance, OldBatch>) -> Result<(), String> {
+fn read_frame(frame: &Frame, checkpoint: Instance, found: &mut BTreeMap<Instance, OldBatch>) -> Result<(), FrameError> {
     let mut add = |instance: Instance, header: Option<&Header>| {
         if instance > checkpoint {
             found.insert(instance, old_batch(instance, header));
         }
     };
-    let ordering = OrderingFrame::decode(&frame.body).map_err(|error| error.to_string())?;
+    let ordering = OrderingFrame::decode(&frame.body)?;
     let Some(suffix) = ordering.suffix else { return Ok(()) };
     let mut instance = suffix.after;
     let headers: Vec<Option<Arc<Header>>> = suffix.entries.into_iter().map(header_of).collect();

@@ -73,8 +73,8 @@ impl Executor for OnEngine {
             .execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len })
         {
             // No state depends on a read, so corruption becomes an error reply, as it does for any other read.
-            Err(Fault::Corrupt { path, offset, what }) if command.is_read_only() => {
-                Ok(Reply::Failed(CommandError::Corrupt(Box::new(Corruption { path, offset, what }))))
+            Err(Fault::Corrupt { path, offset, what, .. }) if command.is_read_only() => {
+                Ok(Reply::Failed(CommandError::Corrupt(Box::new(Corruption { path, offset, what: what.into() }))))
             }
             result => result,
         }

@@ -191,7 +191,7 @@ impl Download {
         let offer = match decoded {
             Ok(offer) => offer,
             Err(what) => {
-                tracing::error!(peer = %from, what, "peer sent an unusable checkpoint");
+                tracing::error!(peer = %from, what = what.to_string(), "peer sent an unusable checkpoint");
                 return Ok(());
             }
         };

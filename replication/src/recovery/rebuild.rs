@@ -109,7 +109,7 @@ pub fn after_fault(engine: &Engine, configuration: &Configuration, fault: Fault)
     if let Ok(file) = path.strip_prefix(directory.log()) {
         let file = file.to_string_lossy().into_owned();
         let reason = match &fault {
-            Fault::Corrupt { offset, what, .. } => Reason::Corrupt { file, offset: *offset, what: what.clone() },
+            Fault::Corrupt { offset, what, .. } => Reason::Corrupt { file, offset: *offset, what: what.to_string() },
             _ => Reason::Unreadable { file },
         };
         if let Err(error) = reason.store(engine) {
@@ -182,7 +182,7 @@ impl Rebuild {
         check_not_diverged(&catalog)?;
         let label = match label::read(environment, root) {
             Err(unreadable) if lost_file(&unreadable, &directory).is_some() => None,
-            result => result?.map(|bytes| Label::decode(&bytes)).transpose().map_err(Fault::Refused)?,
+            result => result?.map(|bytes| Label::decode(&bytes)).transpose().map_err(Fault::refused)?,
         };
         let is_member = match &label {
             Some(label) => label.own == own && label.founding.is_some(),
@@ -253,7 +253,7 @@ impl Rebuild {
     pub fn attempt(&self) -> Result<Attempt, Fault> {
         let found = match self.survey.permission(self.environment.clock.elapsed()) {
             Ok(found) => found,
-            Err(why) => return Ok(Attempt::Postponed(why)),
+            Err(risk) => return Ok(Attempt::Postponed(risk.0)),
         };
         let root = self.directory.root();
         if self.incarnation.is_some_and(|own| own < found.last_incarnation) {

@@ -12,20 +12,18 @@ pub(super) const REBUILD_BY_HAND: &str = "once a quorum of the other replicas is
 /// Adds advice to a fault that has prevented the start on the data directory at `root`.
 pub(super) fn at_startup(fault: Fault, root: &Path, is_member: bool) -> Fault {
     match fault {
-        Fault::Full { action, path, source } => Fault::Refused(format!(
-            "the disk is full: {action} {}: {source}; {}, and start again",
-            path.display(),
-            disk_space_advice(&source)
-        )),
+        Fault::Full { ref source, .. } => {
+            Fault::Refused(format!("{}; {}, and start again", fault.without_advice(), disk_space_advice(source)))
+        }
         fault => for_corruption(fault, root, is_member),
     }
 }
 
 /// Adds advice to corruption in the data directory at `root`, unless it has some.
 pub(super) fn for_corruption(fault: Fault, root: &Path, is_member: bool) -> Fault {
-    let Fault::Corrupt { path, offset, what } = &fault else { return fault };
+    let Fault::Corrupt { path, advice: None, .. } = &fault else { return fault };
     let directory = Directory::at(root);
-    let advice = if !path.starts_with(root) || what.contains("; ") {
+    let advice = if !path.starts_with(root) {
         return fault;
     } else if is_member {
         REBUILD_BY_HAND.into()
@@ -39,5 +37,5 @@ pub(super) fn for_corruption(fault: Fault, root: &Path, is_member: bool) -> Faul
             root.display()
         )
     };
-    Fault::corrupt(path, *offset, format!("{what}; {advice}"))
+    fault.with_advice(&advice)
 }

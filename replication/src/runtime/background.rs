@@ -6,13 +6,14 @@ mod scrubber;
 mod space;
 mod sweeper;
 
+use crate::batch::Refusal;
 use crate::log_reader::archiver;
 use crate::paxos::Configuration;
 use crate::runtime::{CheckpointReply, Job, Shared};
 use crate::thread::spawn;
 use parking_lot::{Condvar, Mutex};
 use reaper::Reaper;
-use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Incoming, disown_linked_copies};
+use skink_engine::engine::{CheckedIncoming, Cut, Incoming, disown_linked_copies};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use space::SpaceWatch;
@@ -103,7 +104,9 @@ impl Handle {
     pub(crate) fn give_up(&self) {
         for job in std::mem::take(&mut self.common.state.lock().jobs) {
             if let BackgroundJob::Checkpoint { replies, .. } = job {
-                replies.into_iter().for_each(|reply| reply(Err("a fault has stopped the replica".into())));
+                replies
+                    .into_iter()
+                    .for_each(|reply| reply(Err(Refusal::Unavailable("a fault has stopped the replica".into()))));
             }
         }
     }
@@ -334,7 +337,7 @@ impl Worker {
                 Err(fault) => fault.to_string(),
                 Ok(()) => "the server is shutting down before the restore from its backup has finished".into(),
             };
-            replies.into_iter().for_each(|reply| reply(Err(why.clone())));
+            replies.into_iter().for_each(|reply| reply(Err(Refusal::Unavailable(why.clone()))));
             self.common.wants_checkpoint.store(false, Ordering::Relaxed);
             self.abandon(cut);
             return brought;
@@ -342,7 +345,7 @@ impl Worker {
         self.archive(cut)?;
         let engine = &self.shared.engine;
         let result = engine.checkpoint(cut, false);
-        let answer: Result<CheckpointInfo, String> = match &result {
+        let answer = match &result {
             Ok(info) => {
                 let is_minor = !is_requested && info.new_bytes < MINOR_BYTES;
                 if !is_minor || Instant::now() >= self.log_due {
@@ -374,7 +377,7 @@ impl Worker {
             Err(fault) => {
                 tracing::error!(%fault, "the checkpoint failed");
                 engine.checkpoints().abandon(cut);
-                Err(fault.to_string())
+                Err(Refusal::Unavailable(fault.to_string()))
             }
         };
         for reply in replies {

@@ -11,9 +11,6 @@ use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 
-/// The error for a checkpoint request to a replica that is shutting down.
-pub(super) const SHUTTING_DOWN: &str = "the server is shutting down";
-
 #[derive(Default)]
 pub(crate) struct Queue {
     pub(crate) jobs: Vec<Job>,
@@ -65,7 +62,7 @@ impl Job {
         match self {
             Job::Batch(_, reply) | Job::FinalizeUpgrade(reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Calls(_, calls, _, reply) => reply(vec![Err(Refusal::ShuttingDown.into()); calls.len()]),
-            Job::Checkpoint(reply) => reply(Err(SHUTTING_DOWN.into())),
+            Job::Checkpoint(reply) => reply(Err(Refusal::Unavailable("the server is shutting down".into()))),
             Job::Current(batch) => (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
             Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Pin(_)

@@ -345,9 +345,9 @@ fn form(
                     answered.insert(peer);
                     let theirs = match blob.is_empty() {
                         true => Err(format!("replica {peer} is damaged, and waits to rebuild itself: see its log")),
-                        false => Announcement::decode(&blob),
+                        false => Announcement::decode(&blob).map_err(|error| error.to_string()),
                     };
-                    let heard = theirs.and_then(|theirs| formation.heard(peer, &theirs));
+                    let heard = theirs.and_then(|theirs| formation.heard(peer, &theirs).map_err(|it| it.to_string()));
                     match heard {
                         Ok(None) => drop(warnings.remove(&peer)),
                         Ok(Some(found)) => return Ok(found),

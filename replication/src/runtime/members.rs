@@ -116,7 +116,7 @@ impl Runner {
         let running = self.sessions.keys().copied().chain([cluster.own]).collect();
         match Probe::start(&self.shared.engine, cluster, own, running, *replica, address) {
             Ok(probe) => roster.addition = Some((probe, change, reply)),
-            Err(reason) => reply(Err(WriteError::rejected(reason))),
+            Err(refusal) => reply(Err(refusal.into())),
         }
     }
 
@@ -147,9 +147,9 @@ impl Runner {
         if let Some((probe, change, reply)) = roster.addition.take_if(|(probe, ..)| probe.is_finished()) {
             match probe.verdict() {
                 Ok(()) => self.node.change_members(change, reply),
-                Err(reason) => {
-                    tracing::warn!("{reason}");
-                    reply(Err(WriteError::rejected(reason)));
+                Err(refusal) => {
+                    tracing::warn!("{refusal}");
+                    reply(Err(refusal.into()));
                 }
             }
         }

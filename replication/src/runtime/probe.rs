@@ -7,13 +7,13 @@
 
 use super::ClusterOptions;
 use super::joining::transport_options;
+use crate::batch::Refusal;
 use crate::cluster::bootstrap::{Announcement, describe_slots};
 use crate::constants::timeouts::NEW_MEMBER_TIMEOUT;
 use crate::paxos::ReplicaId;
 use crate::transport::{Transport, TransportEvent, TransportOptions};
 use crate::types::wire::WireVersions;
 use skink_engine::engine::Engine;
-use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A check in progress.
-pub(super) struct Probe(JoinHandle<Result<(), String>>);
+pub(super) struct Probe(JoinHandle<Result<(), Refusal>>);
 
 impl Probe {
     /// Starts to check `newcomer` at `address`. `own` is what this replica announces, and `running` lists the
@@ -33,7 +33,7 @@ impl Probe {
         running: Vec<ReplicaId>,
         newcomer: ReplicaId,
         address: &str,
-    ) -> Result<Probe, String> {
+    ) -> Result<Probe, Refusal> {
         let options = TransportOptions {
             listen: None,
             peers: [(newcomer, address.to_owned())].into(),
@@ -42,11 +42,14 @@ impl Probe {
         };
         let run = move || {
             let verdict = probe(options, &own, &running, newcomer);
-            verdict
-                .map_err(|reason| format!("replica {newcomer} was not added, and the cluster is unchanged: {reason}"))
+            verdict.map_err(|reason| {
+                Refusal::Rejected(format!("replica {newcomer} was not added, and the cluster is unchanged: {reason}"))
+            })
         };
         let thread = std::thread::Builder::new().name("skink-probe".into()).spawn(run);
-        thread.map(Probe).map_err(|error: io::Error| format!("cannot start a thread to check the new replica: {error}"))
+        thread
+            .map(Probe)
+            .map_err(|error| Refusal::Rejected(format!("cannot start a thread to check the new replica: {error}")))
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -54,8 +57,10 @@ impl Probe {
     }
 
     /// Whether the replica may be added, or why not. Blocks until the probe [is finished](Probe::is_finished).
-    pub(super) fn verdict(self) -> Result<(), String> {
-        self.0.join().unwrap_or_else(|_| Err("the check of the new replica failed; see the server's log".into()))
+    pub(super) fn verdict(self) -> Result<(), Refusal> {
+        self.0.join().unwrap_or_else(|_| {
+            Err(Refusal::Rejected("the check of the new replica failed; see the server's log".into()))
+        })
     }
 }
 
@@ -65,8 +70,8 @@ fn probe(
     own: &Announcement,
     running: &[ReplicaId],
     newcomer: ReplicaId,
-) -> Result<(), String> {
-    let mut transport = Transport::bind(options).map_err(|error| error.to_string())?;
+) -> Result<(), Refusal> {
+    let mut transport = Transport::bind(options).map_err(|error| Refusal::Rejected(error.to_string()))?;
     transport.set_discovery(own.encode());
     let (began, mut events, mut failures) = (Instant::now(), Vec::new(), Vec::new());
     let (mut next_attempt, mut unreached) = (began, Vec::new());
@@ -75,12 +80,12 @@ fn probe(
             next_attempt = Instant::now() + RETRY_INTERVAL;
             transport.discover(newcomer);
         }
-        transport.poll(RETRY_INTERVAL, &mut events).map_err(|error| error.to_string())?;
+        transport.poll(RETRY_INTERVAL, &mut events).map_err(|error| Refusal::Rejected(error.to_string()))?;
         for event in events.drain(..) {
             match event {
                 TransportEvent::Discovered { blob, .. } => {
-                    let theirs =
-                        Announcement::decode(&blob).map_err(|what| format!("its release is incompatible: {what}"))?;
+                    let theirs = Announcement::decode(&blob)
+                        .map_err(|what| Refusal::Rejected(format!("its release is incompatible: {what}")))?;
                     check(own, newcomer, &theirs)?;
                     // The newcomer dials the members, so its addresses for them must work, too. It may need a moment.
                     let is_unreached = |peer: &&ReplicaId| {
@@ -97,21 +102,21 @@ fn probe(
         }
     }
     if !unreached.is_empty() {
-        return Err(format!(
+        return Err(Refusal::Rejected(format!(
             "it cannot connect to replica {}. Check that its --cluster setting has the members' peer addresses, \
              not their client addresses, and see its log",
             unreached.join(" and replica ")
-        ));
+        )));
     }
     let failure = if failures.is_empty() { "no answer in time".into() } else { failures.join("; ") };
-    Err(format!(
+    Err(Refusal::Rejected(format!(
         "the handshake failed ({failure}). Start the new replica first, with --replica {newcomer} and, if the \
          others have one, a certificate from their CA. Give its peer address, not its client address"
-    ))
+    )))
 }
 
 /// Whether a replica that announces `theirs` can join the cluster that announces `own`.
-fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Result<(), String> {
+fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Result<(), Refusal> {
     let content = match (&theirs.founding, &theirs.restored) {
         (Some(_), _) if theirs.founding == own.founding => Some("data from an earlier membership in this cluster"),
         (Some(_), _) => Some("the data of another cluster"),
@@ -119,16 +124,16 @@ fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Resu
         (None, None) => None,
     };
     if let Some(content) = content {
-        return Err(format!(
+        return Err(Refusal::Rejected(format!(
             "its data directory holds {content}. Check the address, or restart it with an empty directory"
-        ));
+        )));
     }
     if theirs.slots() != own.slots() {
-        return Err(format!(
+        return Err(Refusal::Rejected(format!(
             "it is {}, and the members are {}. Restart it with their --shard and --shard-map",
             describe_slots(theirs.slots()),
             describe_slots(own.slots())
-        ));
+        )));
     }
     // The newcomer learns the addresses of members that were added later from the cluster, and the others from its own
     // settings.
@@ -138,9 +143,9 @@ fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Resu
     if unknown.is_empty() {
         return Ok(());
     }
-    Err(format!(
+    Err(Refusal::Rejected(format!(
         "its --cluster setting lacks replica {}. Restart it with all current members and replica {newcomer} in \
          --cluster",
         unknown.join(" and replica ")
-    ))
+    )))
 }

@@ -30,48 +30,49 @@ pub(super) fn check(
         // Opening the directory reports the problem, with better advice.
         _ => return Ok(options.shard.as_ref().and_then(|shard| Some(shard.entry?.slots))),
     };
-    let slots = match (existing, &options.shard) {
-        (Some(slots), shard) => check_existing(slots, shard.as_ref()).map(|()| slots),
-        (None, Some(shard)) => check_new(shard, options.cluster.is_some()).map(Some),
+    match (existing, &options.shard) {
+        (Some(slots), shard) => check_existing(root, slots, shard.as_ref()).map(|()| slots),
+        (None, Some(shard)) => check_new(root, shard, options.cluster.is_some()).map(Some),
         (None, None) => Ok(None),
-    };
-    slots.map_err(|problem| refusal(root, &problem))
+    }
 }
 
 fn refusal(root: &Path, problem: &str) -> Fault {
     Fault::Refused(format!("{} {problem}", root.display()))
 }
 
-fn check_existing(slots: Option<SlotSet>, shard: Option<&ShardOptions>) -> Result<(), String> {
-    match (slots, shard) {
+fn check_existing(root: &Path, slots: Option<SlotSet>, shard: Option<&ShardOptions>) -> Result<(), Fault> {
+    let problem = match (slots, shard) {
         (Some(slots), None) => {
-            Err(format!("holds the shard with slots {slots}: start it with --shard NAME and --shard-map FILE"))
+            format!("holds the shard with slots {slots}: start it with --shard NAME and --shard-map FILE")
         }
-        (None, Some(ShardOptions { name, .. })) => Err(format!(
+        (None, Some(ShardOptions { name, .. })) => format!(
             "holds data that is not a shard's: start it with --redis-cluster instead of --shard, or found shard \
              {name} in an empty directory. To divide this data, run `skink split retire`, and create each part from a \
              backup with `skink restore --shard`"
-        )),
-        (Some(slots), Some(ShardOptions { name, entry: Some(entry) })) if entry.slots != slots => Err(format!(
+        ),
+        (Some(slots), Some(ShardOptions { name, entry: Some(entry) })) if entry.slots != slots => format!(
             "holds the shard with slots {slots}, but the shard map gives slots {} to shard {name}: correct --shard, \
              the map or the data directory. A shard's slots never change; the parts of a split need new names, and \
              `skink restore --shard`",
             entry.slots
-        )),
-        _ => Ok(()),
-    }
+        ),
+        _ => return Ok(()),
+    };
+    Err(refusal(root, &problem))
 }
 
-fn check_new(ShardOptions { name, entry }: &ShardOptions, is_member: bool) -> Result<SlotSet, String> {
-    match entry {
-        None => Err(format!("holds no data, and the shard map has no shard {name}: correct --shard or the map")),
+fn check_new(root: &Path, ShardOptions { name, entry }: &ShardOptions, is_member: bool) -> Result<SlotSet, Fault> {
+    let problem = match entry {
+        None => format!("holds no data, and the shard map has no shard {name}: correct --shard or the map"),
         // A member may be a replacement, which only its peers can tell.
-        Some(entry) if entry.is_from_split && !is_member => Err(format!(
+        Some(entry) if entry.is_from_split && !is_member => format!(
             "holds no data, but shard {name} comes from a split and must not be founded empty: create the directory \
              with `skink restore BACKUP --data DIR --shard {name} --shard-map FILE`"
-        )),
-        Some(entry) => Ok(entry.slots),
-    }
+        ),
+        Some(entry) => return Ok(entry.slots),
+    };
+    Err(refusal(root, &problem))
 }
 
 /// Repeats the check now that the directory is locked, and warns if the map does not name a shard that still serves.
@@ -79,8 +80,7 @@ fn check_new(ShardOptions { name, entry }: &ShardOptions, is_member: bool) -> Re
 /// # Errors
 /// The settings contradict the directory.
 pub(super) fn confirm(engine: &Engine, options: &ReplicaOptions) -> Result<(), Fault> {
-    check_existing(engine.slots().copied(), options.shard.as_ref())
-        .map_err(|problem| refusal(engine.directory().root(), &problem))?;
+    check_existing(engine.directory().root(), engine.slots().copied(), options.shard.as_ref())?;
     if let Some(ShardOptions { name, entry: None }) = &options.shard
         && engine.store().settings().shard_state == ShardState::Active
     {

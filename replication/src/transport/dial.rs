@@ -2,6 +2,7 @@
 
 use super::host::Host;
 use super::negotiation::{Failure, Welcome, read_answer};
+use super::resolve::LookupError;
 use super::stream::{Stream, StreamError};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -19,6 +20,15 @@ pub(super) enum DialError {
     /// The handshake timed out.
     #[error("it did not answer in time")]
     Late,
+    /// The peer's host name cannot be resolved.
+    #[error("{0}")]
+    Lookup(#[from] LookupError),
+    /// Not all connections of the session arrived in time.
+    #[error("session setup timed out")]
+    Incomplete,
+    /// The connections were accepted for different sessions.
+    #[error("another attempt to connect has interrupted this one")]
+    Interrupted,
 }
 
 /// An outgoing connection during its handshake.

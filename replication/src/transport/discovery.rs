@@ -9,7 +9,7 @@ use super::handshake::Purpose;
 use super::host::Host;
 use super::negotiation::Welcome;
 use super::resolve::RoundRobin;
-use super::stream::Stream;
+use super::stream::{Stream, StreamError};
 use crate::paxos::{ReplicaId, SessionNumber};
 use crate::types::wire::WireVersion;
 use std::time::Instant;
@@ -90,14 +90,14 @@ impl Discovery {
         turn: &mut RoundRobin,
         host: &mut Host,
         now: Instant,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, DialError> {
         if let Discovery::Wanted = self {
             let Some(addresses) = host.resolver.lookup(address, now) else { return Ok(false) };
             let dial = host.dial(peer, turn.next_of(&addresses?)?, Purpose::Discovery, SessionNumber::default(), now);
-            *self = Discovery::Dialing(dial.map_err(|error| error.to_string())?);
+            *self = Discovery::Dialing(dial.map_err(StreamError::Io)?);
         }
         if let Discovery::Dialing(dial) = self {
-            let Some(Welcome { version, .. }) = dial.progress(host, now).map_err(|error| error.to_string())? else {
+            let Some(Welcome { version, .. }) = dial.progress(host, now)? else {
                 return Ok(false);
             };
             let Discovery::Dialing(dial) = std::mem::replace(self, Discovery::Wanted) else { return Ok(true) };
@@ -107,7 +107,7 @@ impl Discovery {
             });
         }
         match self {
-            Discovery::Telling(exchange) => exchange.progress(host, now).map_err(|error| error.to_string()),
+            Discovery::Telling(exchange) => exchange.progress(host, now),
             Discovery::Wanted | Discovery::Dialing(_) => Ok(false),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Handshake messages are passed without their frames, because no fuzzer would guess a checksum.
 
-use super::agreement::{Agreement, admit, check_address};
+use super::agreement::{Agreement, Rejection, admit, check_address};
 use super::frame::{self, FrameDecoder, FrameError};
 use super::handshake::{Answer, Hello, Purpose, Terms};
 use super::negotiation::{read_answer, read_hello};
@@ -90,7 +90,7 @@ pub fn handshake(message: &[u8]) {
     for number in [1, 2] {
         let refused = check_address(&applicant, replica(number))
             .and_then(|()| admit(&applicant, replica(number), Some(&agreement()), &peers));
-        if let Err(text) = refused {
+        if let Err(Rejection(text)) = refused {
             let Some(Answer::Refusal(told)) = Answer::decode(&refusal(&text)) else { unreachable!("it is a refusal") };
             assert_eq!(told, text, "a refusal fits the limit and is printable");
         }

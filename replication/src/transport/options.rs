@@ -85,19 +85,19 @@ impl TransportOptions {
     }
 
     /// Checks that the transport may use these addresses: any other than loopback requires TLS.
-    pub(super) fn check_reach(&self, addresses: &[SocketAddr]) -> Result<(), String> {
+    pub(super) fn check_reach(&self, addresses: &[SocketAddr]) -> Result<(), TransportError> {
         let is_far = |address: &&SocketAddr| !address.ip().to_canonical().is_loopback();
         match addresses.iter().find(is_far) {
-            Some(address) if self.tls.is_none() => Err(format!(
+            Some(address) if self.tls.is_none() => Err(TransportError::Refused(format!(
                 "{} is not a loopback address: give every replica a certificate (--peer-cert)",
                 address.ip()
-            )),
+            ))),
             _ => Ok(()),
         }
     }
 
     pub(super) fn check(&self) -> Result<(), TransportError> {
-        self.check_reach(self.listen.as_slice()).map_err(TransportError::Refused)?;
+        self.check_reach(self.listen.as_slice())?;
         for channel in Channel::ALL {
             let ChannelLimits { max_body_len, max_buffered_len } = self.limits(channel);
             // A frame's length is 4 bytes.

@@ -11,7 +11,8 @@
 //! Any failure closes all connections of the session and returns to `Down`. At each end, a session's number is higher
 //! than any earlier one known to the process. The first number is taken from the clock.
 
-use super::dial::{Backoff, Dial};
+use super::agreement::Rejection;
+use super::dial::{Backoff, Dial, DialError};
 use super::event::{Channel, TransportEvent};
 use super::forming::Forming;
 use super::handshake::{Answer, Purpose};
@@ -173,18 +174,18 @@ impl Peer {
         std::mem::take(&mut self.is_rejoining)
     }
 
-    fn try_dials(&mut self, host: &mut Host, now: Instant) -> Result<(), String> {
+    fn try_dials(&mut self, host: &mut Host, now: Instant) -> Result<(), DialError> {
         let is_time = self.is_dialing_end(host) && now >= self.backoff.next();
         match &mut self.link {
             Link::Down if is_time => self.dial(host, now),
             Link::Dialing(_) => self.await_welcomes(host, now),
-            Link::Forming(forming) if forming.is_abandoned() => Err(StreamError::Closed.to_string()),
-            Link::Forming(forming) if now >= forming.deadline => Err("session setup timed out".into()),
+            Link::Forming(forming) if forming.is_abandoned() => Err(StreamError::Closed.into()),
+            Link::Forming(forming) if now >= forming.deadline => Err(DialError::Incomplete),
             Link::Down | Link::Forming(_) | Link::Open(_) => Ok(()),
         }
     }
 
-    fn dial(&mut self, host: &mut Host, now: Instant) -> Result<(), String> {
+    fn dial(&mut self, host: &mut Host, now: Instant) -> Result<(), DialError> {
         let addresses = host.resolver.lookup(&self.address, now);
         self.is_looked_up = addresses.is_none();
         let Some(addresses) = addresses else { return Ok(()) };
@@ -193,7 +194,7 @@ impl Peer {
         let clock = u64::try_from(since_1970.as_micros()).unwrap_or_default().min(MAX_NUMBER);
         let number = SessionNumber::new(self.next_number().get().max(clock));
         self.last = number;
-        let mut dial = |purpose| host.dial(self.id, address, purpose, number, now).map_err(|error| error.to_string());
+        let mut dial = |purpose| host.dial(self.id, address, purpose, number, now).map_err(StreamError::Io);
         self.link = Link::Dialing([dial(Purpose::Heartbeat)?, dial(Purpose::Control)?, dial(Purpose::Payload)?]);
         Ok(())
     }
@@ -203,18 +204,18 @@ impl Peer {
     }
 
     /// Opens the session once the peer has accepted all three connections.
-    fn await_welcomes(&mut self, host: &mut Host, now: Instant) -> Result<(), String> {
+    fn await_welcomes(&mut self, host: &mut Host, now: Instant) -> Result<(), DialError> {
         let Link::Dialing(dials) = &mut self.link else { return Ok(()) };
         let welcomes: Result<Vec<_>, _> = dials.iter_mut().map(|dial| dial.progress(host, now)).collect();
-        let [Some(first), Some(second), Some(third)] = welcomes.map_err(|error| error.to_string())?[..] else {
+        let [Some(first), Some(second), Some(third)] = welcomes?[..] else {
             return Ok(());
         };
         if first != second || first != third {
-            return Err("another attempt to connect has interrupted this one".into());
+            return Err(DialError::Interrupted);
         }
         let Welcome { terms, version, .. } = first;
         if terms.session < self.last || terms.session.get() > MAX_NUMBER {
-            return Err(Failure::Garbage.to_string());
+            return Err(Failure::Garbage.into());
         }
         let Link::Dialing(dials) = std::mem::replace(&mut self.link, Link::Down) else { return Ok(()) };
         self.last = terms.session;
@@ -229,10 +230,10 @@ impl Peer {
         version: WireVersion,
         host: &mut Host,
         now: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), DialError> {
         for (stream, channel) in streams.iter_mut().zip(Channel::ALL) {
             let max_body_len = host.options.limits(channel).max_body_len;
-            stream.establish(max_body_len, host.options.silence).map_err(|error| error.to_string())?;
+            stream.establish(max_body_len, host.options.silence).map_err(StreamError::Io)?;
         }
         self.link = Link::Open(Session::new(self.last, streams, now));
         (self.incarnation, self.is_rejoining) = (incarnation, false);
@@ -251,7 +252,7 @@ impl Peer {
             }
             _ => self.accept_first(applicant, host, now),
         };
-        if let Err(text) = answer {
+        if let Err(Rejection(text)) = answer {
             let address = stream.address().ip();
             reject_connection(stream, &text);
             host.warning(Some(self.id), format!("replica {} at {address} was refused: {text}", self.id), now);
@@ -261,10 +262,16 @@ impl Peer {
     }
 
     /// Adds a connection to the session that is being formed, and opens that session if it is complete.
-    fn welcome(&mut self, mut stream: Stream, channel: Channel, host: &mut Host, now: Instant) -> Result<(), String> {
+    fn welcome(
+        &mut self,
+        mut stream: Stream,
+        channel: Channel,
+        host: &mut Host,
+        now: Instant,
+    ) -> Result<(), DialError> {
         let Link::Forming(forming) = &mut self.link else { return Ok(()) };
         stream.push(&[&host.welcome(self.last)]);
-        stream.flush(usize::MAX).map_err(|error| error.to_string())?;
+        stream.flush(usize::MAX)?;
         forming.add(channel, stream);
         let (incarnation, version) = (forming.incarnation, forming.version);
         forming.take_complete().map_or(Ok(()), |streams| self.open(streams, incarnation, version, host, now))
@@ -272,20 +279,20 @@ impl Peer {
 
     /// Accepts the first connection of a new session. The peer would not dial if the old session were alive, so that
     /// one ends. A different incarnation is a different process, however, and must not displace a live session.
-    fn accept_first(&mut self, applicant: &Applicant, host: &mut Host, now: Instant) -> Result<(), String> {
+    fn accept_first(&mut self, applicant: &Applicant, host: &mut Host, now: Instant) -> Result<(), Rejection> {
         let (proposed, incarnation) = (applicant.hello.session, applicant.hello.incarnation);
         if let Some(reason) = self.refusal(incarnation, now) {
-            return Err(reason.clone());
+            return Err(Rejection(reason.clone()));
         }
         if proposed.get() > MAX_NUMBER {
-            return Err(format!("{} is not a valid session number", proposed.get()));
+            return Err(Rejection(format!("{} is not a valid session number", proposed.get())));
         }
         if matches!(self.link, Link::Open(_)) && self.incarnation != incarnation {
-            return Err(format!(
+            return Err(Rejection(format!(
                 "replica {} is already connected with a different data directory: stop that process first, or give \
                  this replica a unique number",
                 self.id
-            ));
+            )));
         }
         self.end(host, now);
         self.is_there(incarnation, now);

@@ -17,7 +17,18 @@ const KEPT: Duration = Duration::from_secs(1);
 /// How long a lookup may run before the last answer stands in. The transport's next poll notices.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-type Addresses = Result<Vec<SocketAddr>, String>;
+type Addresses = Result<Vec<SocketAddr>, LookupError>;
+
+/// Why a name yields no address. The texts are those of the operating system.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum LookupError {
+    #[error("its name cannot be looked up: {0}")]
+    Failed(String),
+    #[error("cannot start a thread to look up its name: {0}")]
+    NoThread(String),
+    #[error("its name has no address")]
+    NoAddress,
+}
 
 #[derive(Debug)]
 enum Lookup {
@@ -30,8 +41,8 @@ enum Lookup {
 pub(super) struct RoundRobin(usize);
 
 impl RoundRobin {
-    pub(super) fn next_of(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, &'static str> {
-        let address = addresses.get(self.0 % addresses.len().max(1)).ok_or("its name has no address")?;
+    pub(super) fn next_of(&mut self, addresses: &[SocketAddr]) -> Result<SocketAddr, LookupError> {
+        let address = addresses.get(self.0 % addresses.len().max(1)).ok_or(LookupError::NoAddress)?;
         self.0 += 1;
         Ok(*address)
     }
@@ -71,8 +82,10 @@ impl Resolver {
         let result = self.query(text, now);
         let Some(last) = self.answers.get(text) else { return result };
         let error = match (&result, self.lookups.get(text)) {
-            (Some(Err(error)), _) => error.as_str(),
-            (None, Some(Lookup::Running(since))) if now >= *since + PATIENCE => "the name server does not answer",
+            (Some(Err(error)), _) => error.to_string(),
+            (None, Some(Lookup::Running(since))) if now >= *since + PATIENCE => {
+                "the name server does not answer".into()
+            }
             _ => return result,
         };
         if self.failing.insert(text.to_owned()) {
@@ -101,7 +114,7 @@ impl Resolver {
         let run = move || {
             let addresses = match name.to_socket_addrs() {
                 Ok(addresses) => Ok(addresses.collect()),
-                Err(error) => Err(format!("its name cannot be looked up: {error}")),
+                Err(error) => Err(LookupError::Failed(error.to_string())),
             };
             // The send fails only if the transport has been dropped.
             if sender.send((name, addresses)).is_ok() {
@@ -113,14 +126,14 @@ impl Resolver {
                 self.lookups.insert(text.to_owned(), Lookup::Running(now));
                 None
             }
-            Err(error) => Some(Err(format!("cannot start a thread to look up its name: {error}"))),
+            Err(error) => Some(Err(LookupError::NoThread(error.to_string()))),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{KEPT, Lookup, PATIENCE, Resolver};
+    use super::{KEPT, Lookup, LookupError, PATIENCE, Resolver};
     use crate::transport::Waker;
     use mio::{Events, Poll, Token};
     use std::sync::Arc;
@@ -133,7 +146,7 @@ mod tests {
         let now = Instant::now();
         for address in ["127.0.0.1:7", "127.0.0.2:7"] {
             let answer = Ok(vec![address.parse().unwrap()]);
-            for result in [answer.clone(), Err("no such name".into())] {
+            for result in [answer.clone(), Err(LookupError::Failed("no such name".into()))] {
                 resolver.sender.send(("peer".into(), result)).unwrap();
                 assert_eq!(resolver.lookup("peer", now), Some(answer.clone()));
             }
@@ -155,7 +168,7 @@ mod tests {
         assert_eq!(resolver.lookup("localhost", now), None);
         poll.poll(&mut Events::with_capacity(4), Some(Duration::from_secs(60))).unwrap();
         let found = resolver.lookup("localhost", now).expect("the waker was woken when it was done");
-        assert!(found.unwrap_err().contains("cannot be looked up"));
+        assert!(found.unwrap_err().to_string().contains("cannot be looked up"));
         assert_eq!(resolver.lookup("localhost", now + KEPT), None, "asked again");
     }
 }

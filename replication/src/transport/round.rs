@@ -108,7 +108,7 @@ impl Transport {
             false => agreement::admit(&applicant, own, agreement, &self.peers),
         });
         match (decided, self.peers.get_mut(&from)) {
-            (Err(text), _) => {
+            (Err(agreement::Rejection(text)), _) => {
                 let address = stream.address().ip();
                 reject_connection(stream, &text);
                 self.host.warning(Some(from), format!("replica {from} at {address} was refused: {text}"), now);

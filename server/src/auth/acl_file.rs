@@ -10,6 +10,7 @@
 
 use super::selector::Selector;
 use super::user::{PasswordHash, Passwords, User};
+use crate::util::InvalidSetting;
 use std::collections::{BTreeSet, HashMap};
 
 /// Maximum length of a password or a user's name in bytes, which is the most that an unauthenticated client may send.
@@ -96,7 +97,7 @@ fn parse_line(line: &[u8]) -> Result<Option<Draft<'_>>, Problem> {
     while let Some((offset, word)) = words.next() {
         match word.strip_prefix(b"(") {
             Some(first) => draft.selectors.push(parse_selector(offset, first, &mut words)?),
-            None => draft.apply(offset, word).map_err(|problem| (offset, problem))?,
+            None => draft.apply(offset, word).map_err(|problem| (offset, problem.0))?,
         }
     }
     Ok(Some(draft))
@@ -113,7 +114,7 @@ fn parse_selector<'a>(
         let last = word.strip_suffix(b")");
         let rule = last.unwrap_or(word);
         if !rule.is_empty() {
-            selector.apply(rule).map_err(|problem| (offset, problem))?;
+            selector.apply(rule).map_err(|problem| (offset, problem.0))?;
         }
         if last.is_some() {
             return Ok(selector);
@@ -146,7 +147,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn apply(&mut self, offset: usize, rule: &[u8]) -> Result<(), String> {
+    fn apply(&mut self, offset: usize, rule: &[u8]) -> Result<(), InvalidSetting> {
         match (&rule.to_ascii_lowercase()[..], rule) {
             (b"on", _) => self.is_enabled = true,
             (b"off", _) => self.is_enabled = false,
@@ -158,7 +159,7 @@ impl<'a> Draft<'a> {
             (b"sanitize-payload" | b"skip-sanitize-payload", _) => {}
             (_, [sign @ (b'>' | b'<'), password @ ..]) => {
                 if !(1..=MAX_WORD_LEN).contains(&password.len()) {
-                    return Err(format!("a password must have 1 to {MAX_WORD_LEN} bytes"));
+                    return Err(format!("a password must have 1 to {MAX_WORD_LEN} bytes").into());
                 }
                 self.has_plain_password = true;
                 self.change_password(PasswordHash::of(password), *sign == b'>')?;

@@ -17,23 +17,17 @@ const MAX_QUOTED_LEN: usize = 128;
 
 /// Why a request is denied. The error's text is the reply where the user's name is not at hand.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[error("{} {}", if *self == Denial::Login { "WRONGPASS" } else { "NOPERM" }, self.without_code())]
 pub(crate) enum Denial {
-    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
     Login,
-    #[error("NOPERM this user has no permissions to run the '{0}' command")]
     Command(Cow<'static, str>),
     /// Holds the start of the key.
-    #[error("NOPERM No permissions to access a key")]
     Key(Bytes),
-    #[error(
-        "NOPERM this request can reach keys that this user has no permissions to access; limit it to a prefix of the \
-         user's keys, as in SCAN 0 MATCH app:* or WHERE KEY LIKE 'app:%'"
-    )]
     Range,
-    #[error("NOPERM this request needs permission to {} all keys", if *.write { "write" } else { "read" })]
-    AllKeys { write: bool },
+    AllKeys {
+        write: bool,
+    },
     /// Holds the start of the channel or pattern.
-    #[error("NOPERM No permissions to access a channel")]
     Channel(Bytes),
 }
 
@@ -46,13 +40,30 @@ impl Denial {
         Denial::Channel(start_of(name))
     }
 
+    /// Returns the reply without its error code.
+    pub(crate) fn without_code(&self) -> String {
+        match self {
+            Denial::Login => "invalid username-password pair or user is disabled.".into(),
+            Denial::Command(name) => format!("this user has no permissions to run the '{name}' command"),
+            Denial::Key(_) => "No permissions to access a key".into(),
+            Denial::Range => "this request can reach keys that this user has no permissions to access; limit it to a \
+                              prefix of the user's keys, as in SCAN 0 MATCH app:* or WHERE KEY LIKE 'app:%'"
+                .into(),
+            Denial::AllKeys { write } => {
+                format!("this request needs permission to {} all keys", if *write { "write" } else { "read" })
+            }
+            Denial::Channel(_) => "No permissions to access a channel".into(),
+        }
+    }
+
     /// Returns a text without an error code, which names the user and the command, key or channel.
     pub(crate) fn details(&self, user: &str) -> String {
         let action = match self {
             Denial::Command(name) => format!("run the '{name}' command"),
             Denial::Key(key) => format!("access the '{}' key", String::from_utf8_lossy(key)),
             Denial::Channel(name) => format!("access the '{}' channel", String::from_utf8_lossy(name)),
-            _ => return self.to_string().trim_start_matches("NOPERM ").to_string(),
+            Denial::Login => return self.to_string(),
+            Denial::Range | Denial::AllKeys { .. } => return self.without_code(),
         };
         format!("User {user} has no permissions to {action}")
     }

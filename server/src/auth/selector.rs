@@ -4,6 +4,7 @@ use super::denials::Denial;
 use super::key_pattern::KeyPattern;
 use super::needs::{KeyAccess, Keys, Needs};
 use crate::redis::{self, CATEGORIES, CommandSpec, SubscriptionKind, names, table};
+use crate::util::InvalidSetting;
 use bytes::Bytes;
 use skink_engine::command::{Matcher, Pattern};
 use skink_engine::key::Space;
@@ -82,7 +83,7 @@ impl Selector {
 
     /// Applies a rule about commands, keys or channels. The error says what is wrong. It quotes only rules about
     /// commands, because any other word might be part of a password.
-    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), String> {
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), InvalidSetting> {
         let lower = String::from_utf8_lossy(rule).to_ascii_lowercase();
         match (lower.as_str(), rule) {
             ("allcommands" | "+@all", _) => self.allow_all_commands(),
@@ -191,12 +192,12 @@ fn channel_rule(glob: &[u8]) -> (Bytes, Matcher) {
 }
 
 /// Returns the commands that `@category`, `command` or `command|subcommand` stands for.
-fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
+fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, InvalidSetting> {
     let shown: String = name.chars().take(64).collect();
     if let Some(category) = name.strip_prefix('@') {
         return match CATEGORIES.contains(&category) || names::is_missing_category(category) {
             true => Ok(table::with_subcommands().filter(|spec| redis::is_in_category(spec, category)).collect()),
-            false => Err(format!("unknown category '{shown}'; ACL CAT lists the categories")),
+            false => Err(format!("unknown category '{shown}'; ACL CAT lists the categories").into()),
         };
     }
     let found: Vec<_> = table::with_subcommands().filter(|spec| spec.is_named_by(name)).collect();
@@ -207,8 +208,9 @@ fn named_commands(name: &str) -> Result<Vec<&'static CommandSpec>, String> {
         // Files written for Redis 6.0 name channels as in `+publish|news`. Such a rule has no effect.
         Some(spec) if spec.group == "pubsub" && spec.subcommands.is_empty() => Ok(found),
         Some(spec) if spec.subcommands.is_empty() => {
-            Err(format!("'{shown}' restricts a command's first argument, which is not supported; name the command"))
+            Err(format!("'{shown}' restricts a command's first argument, which is not supported; name the command")
+                .into())
         }
-        _ => Err(format!("unknown command '{shown}'; COMMAND LIST lists the commands")),
+        _ => Err(format!("unknown command '{shown}'; COMMAND LIST lists the commands").into()),
     }
 }

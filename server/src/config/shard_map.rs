@@ -13,6 +13,7 @@
 //! The map only routes. The slots that a cluster serves are part of its own state.
 
 use super::address::PeerAddress;
+use crate::util::InvalidSetting;
 use crate::util::hot_reload::FileContents;
 use serde::Deserialize;
 use skink_engine::engine::ShardEntry;
@@ -69,7 +70,7 @@ impl ShardMap {
     pub fn read(path: &Path, contents: &mut FileContents) -> Result<ShardMap, ShardMapError> {
         let error = |problem| ShardMapError { path: path.to_path_buf(), problem };
         let bytes = contents.read(path, MAX_FILE_LEN).map_err(|source| error(source.to_string()))?;
-        ShardMap::parse(&String::from_utf8_lossy(bytes)).map_err(error)
+        ShardMap::parse(&String::from_utf8_lossy(bytes)).map_err(|problem| error(problem.0))
     }
 
     /// Returns the shards, in the order of their first slots.
@@ -88,7 +89,7 @@ impl ShardMap {
         owner.unwrap_or_else(|| unreachable!("a map has no gaps"))
     }
 
-    fn parse(text: &str) -> Result<ShardMap, String> {
+    fn parse(text: &str) -> Result<ShardMap, InvalidSetting> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
         struct File {
@@ -100,7 +101,7 @@ impl ShardMap {
             format!("line {line}: {}", error.message())
         })?;
         if file.shards.len() > MAX_SHARDS {
-            return Err(format!("it has more than {MAX_SHARDS} shards"));
+            return Err(format!("it has more than {MAX_SHARDS} shards").into());
         }
         let mut shards: Vec<Shard> = file.shards.into_iter().map(|(name, shard)| Shard { name, ..shard }).collect();
         shards.sort_by_key(|shard| shard.slots.iter().next());
@@ -117,43 +118,47 @@ impl Shard {
         ShardEntry { slots: self.slots, is_from_split: self.from_split }
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         let Shard { name, servers, .. } = self;
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if !(1..=MAX_NAME_LEN).contains(&name.len()) || !name.bytes().all(is_allowed) {
-            return Err(format!("a shard's name has 1 to {MAX_NAME_LEN} letters, digits, dashes or underscores"));
+            return Err(format!("a shard's name has 1 to {MAX_NAME_LEN} letters, digits, dashes or underscores").into());
         }
         if !(1..=MAX_SERVERS).contains(&servers.len()) {
-            return Err(format!("shard {name} needs 1 to {MAX_SERVERS} servers: the client addresses of its replicas"));
+            return Err(
+                format!("shard {name} needs 1 to {MAX_SERVERS} servers: the client addresses of its replicas").into()
+            );
         }
         match servers.iter().find(|server| server.is_unspecified()) {
-            Some(server) => Err(format!("{server} in shard {name} is a wildcard: give the address that clients use")),
+            Some(server) => {
+                Err(format!("{server} in shard {name} is a wildcard: give the address that clients use").into())
+            }
             None => Ok(()),
         }
     }
 }
 
-fn check_slots(shards: &[Shard]) -> Result<(), String> {
+fn check_slots(shards: &[Shard]) -> Result<(), InvalidSetting> {
     let mut owners: Vec<Option<&Shard>> = vec![None; Slot::COUNT.into()];
     for shard in shards {
         for slot in shard.slots.iter() {
             if let Some(other) = owners[usize::from(slot.get())].replace(shard) {
-                return Err(format!("shards {} and {} both have slot {slot}", other.name, shard.name));
+                return Err(format!("shards {} and {} both have slot {slot}", other.name, shard.name).into());
             }
         }
     }
     match SlotRange::covering(Slot::all().filter(|slot| owners[usize::from(slot.get())].is_none())).first() {
-        Some(gap) => Err(format!("no shard has slots {gap}; each slot from 0 to 16383 needs one")),
+        Some(gap) => Err(format!("no shard has slots {gap}; each slot from 0 to 16383 needs one").into()),
         None => Ok(()),
     }
 }
 
-fn check_servers(shards: &[Shard]) -> Result<(), String> {
+fn check_servers(shards: &[Shard]) -> Result<(), InvalidSetting> {
     let mut seen = BTreeMap::new();
     for shard in shards {
         for server in &shard.servers {
             if let Some(other) = seen.insert(server.to_string(), &shard.name) {
-                return Err(format!("{server} is listed in shard {other} and again in shard {}", shard.name));
+                return Err(format!("{server} is listed in shard {other} and again in shard {}", shard.name).into());
             }
         }
     }
@@ -162,9 +167,9 @@ fn check_servers(shards: &[Shard]) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ShardMap, Slot};
+    use super::{InvalidSetting, ShardMap, Slot};
 
-    fn map(second: &str) -> Result<ShardMap, String> {
+    fn map(second: &str) -> Result<ShardMap, InvalidSetting> {
         ShardMap::parse(&format!("[shards.b]\nslots = '0-99,200-16383'\nservers = ['b:1']\n{second}"))
     }
 
@@ -189,7 +194,7 @@ mod tests {
             ("[shards.a]\nslot = '100-199'", "line 5: unknown field `slot`"),
             ("[shards.'a b']\nslots = '100-199'\nservers = ['a:1']", "a shard's name has"),
         ] {
-            let error = map(second).unwrap_err();
+            let error = map(second).unwrap_err().0;
             assert!(error.contains(expected), "{error}");
         }
     }

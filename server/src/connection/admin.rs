@@ -26,7 +26,7 @@ use crate::resp::Frame;
 use crate::statement::Literal;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
 use skink_engine::error::Fault;
-use skink_replication::batch::WriteError;
+use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
 use std::fmt::Display;
@@ -125,10 +125,10 @@ fn checkpoint(replica: Arc<Replica>) -> Operation {
 /// Requests a checkpoint. The future ends when it is durable or the replica stalls, and fails if the replica stops.
 fn request_checkpoint(
     replica: &Arc<Replica>,
-) -> impl Future<Output = Result<Result<(), String>, oneshot::error::RecvError>> + use<> {
+) -> impl Future<Output = Result<Result<(), Refusal>, oneshot::error::RecvError>> + use<> {
     let (sender, done) = oneshot::channel();
     replica.checkpoint(Box::new(move |result| drop(sender.send(result.map(drop)))));
-    unless_stalled(Arc::clone(replica), done, |errors| errors.refused.to_string())
+    unless_stalled(Arc::clone(replica), done, |errors| errors.refused)
 }
 
 /// Compacts this replica's segments and frees their old files. Answers with the size of the segments before and after.
@@ -153,24 +153,27 @@ fn compact(replica: &Arc<Replica>, client: Option<IpAddr>) -> Operation {
     })
 }
 
-async fn compact_and_free(replica: &Arc<Replica>) -> Result<(), String> {
+async fn compact_and_free(replica: &Arc<Replica>) -> Result<(), Fault> {
     let compaction = replica.engine().maintenance().request_compaction();
     loop {
         match compaction.status() {
             CompactionStatus::Running => tokio::time::sleep(COMPACTION_POLL).await,
             CompactionStatus::Paused => free_replaced_files(replica).await.map(|()| compaction.resume())?,
             CompactionStatus::Done => return free_replaced_files(replica).await,
-            CompactionStatus::Failed(why) => return Err(why),
+            CompactionStatus::Failed(why) => return Err(Fault::Refused(why)),
         }
     }
 }
 
 /// Frees the files that compaction has replaced, which stay on disk for as long as a checkpoint links to them.
-async fn free_replaced_files(replica: &Arc<Replica>) -> Result<(), String> {
-    let checkpoint = request_checkpoint(replica).await.unwrap_or_else(|_| Err("the server is stopping".into()));
-    checkpoint.map_err(|error| format!("the old files are freed by a checkpoint, which failed: {error}"))?;
+async fn free_replaced_files(replica: &Arc<Replica>) -> Result<(), Fault> {
+    let checkpoint = request_checkpoint(replica)
+        .await
+        .unwrap_or_else(|_| Err(Refusal::Unavailable("the server is stopping".into())));
+    checkpoint
+        .map_err(|error| Fault::Refused(format!("the old files are freed by a checkpoint, which failed: {error}")))?;
     let replica = Arc::clone(replica);
-    run_blocking(move || replica.engine().checkpoints().free_replaced_files()).await?.map_err(|error| error.to_string())
+    run_blocking(move || replica.engine().checkpoints().free_replaced_files()).await.map_err(Fault::refused)?
 }
 
 /// Changes the members of the cluster.
@@ -218,15 +221,14 @@ fn run_backup(
         let _permit = permit;
         let folder = backup_dir::resolve(&server.config.effective_backup_dir(), &target).map_err(|error| {
             tracing::warn!(%client, target = %Literal(target.as_os_str().as_bytes()), %error, "backup refused");
-            error.to_string()
+            Fault::refused(error)
         })?;
         let (started, shown) = (Instant::now(), folder.display());
         tracing::info!(%client, folder = %shown, "backup started");
         let result = server.replica.engine().backups().backup_after(&folder, || take_checkpoint(&server.replica));
-        let info = result.map_err(|error| {
+        let info = result.inspect_err(|error| {
             tracing::warn!(%client, folder = %shown, %error, "backup failed");
             server.history.record(Event::new(Kind::Backup, format_args!("failed: {error}")));
-            error.to_string()
         })?;
         let (instance, keys, bytes) = (info.instance.get(), info.keys, info.bytes);
         let ms = started.elapsed().as_millis() as u64;
@@ -264,9 +266,8 @@ fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) 
     run(server, client, "the checkpoint cannot be held", move |server, client| {
         let engine = server.replica.engine();
         let held = engine.checkpoints().check_hold().and_then(|()| take_checkpoint(&server.replica));
-        let folder = held.and_then(|()| engine.checkpoints().hold_checkpoint(timeout)).map_err(|error| {
+        let folder = held.and_then(|()| engine.checkpoints().hold_checkpoint(timeout)).inspect_err(|error| {
             tracing::warn!(%client, %error, "checkpoint hold failed");
-            error.to_string()
         })?;
         let (folder, seconds) = (backup_dir::absolute(&folder), timeout.min(MAX_HOLD).as_secs());
         tracing::info!(%client, folder = %folder.display(), seconds, "checkpoint held");
@@ -278,7 +279,7 @@ fn hold(server: &Arc<ServerContext>, client: Option<IpAddr>, timeout: Duration) 
 fn release(server: &Arc<ServerContext>, client: Option<IpAddr>) -> Operation {
     run(server, client, "the holds cannot be released", |server, client| {
         tracing::info!(%client, "release of checkpoint holds requested");
-        server.replica.engine().checkpoints().release_holds().map(|()| Frame::OK).map_err(|error| error.to_string())
+        server.replica.engine().checkpoints().release_holds().map(|()| Frame::OK)
     })
 }
 
@@ -288,13 +289,13 @@ fn run(
     server: &Arc<ServerContext>,
     client: Option<IpAddr>,
     what: &'static str,
-    work: impl FnOnce(&ServerContext, &str) -> Result<Frame, String> + Send + 'static,
+    work: impl FnOnce(&ServerContext, &str) -> Result<Frame, Fault> + Send + 'static,
 ) -> Operation {
     let (server, client) = (Arc::clone(server), client_name(client));
     let replica = Arc::clone(&server.replica);
     let done = run_blocking(move || work(&server, &client));
     Box::pin(async move {
-        let result = done.await.unwrap_or_else(Err);
+        let result = done.await.map_err(Fault::refused).flatten();
         OperationResult::Frame(result.unwrap_or_else(|error| failure(&replica, what, error)))
     })
 }
@@ -310,12 +311,12 @@ fn take_checkpoint(replica: &Replica) -> Result<(), Fault> {
     replica.checkpoint(Box::new(move |result| drop(sender.send(result))));
     loop {
         match done.recv_timeout(STALL_CHECK_INTERVAL) {
-            Ok(result) => return result.map(drop).map_err(Fault::Refused),
+            Ok(result) => return result.map(drop).map_err(Fault::refused),
             Err(RecvTimeoutError::Disconnected) => return Err(Fault::Refused("the server is stopping".into())),
             Err(RecvTimeoutError::Timeout) => {}
         }
         if let Some(duration) = replica.keeps_clients_waiting() {
-            return Err(Fault::Refused(StallErrors::of(duration).refused.to_string()));
+            return Err(Fault::refused(StallErrors::of(duration).refused));
         }
     }
 }

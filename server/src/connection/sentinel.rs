@@ -174,7 +174,7 @@ impl SentinelConnection {
         let spec = table::lookup(command.as_bytes());
         let request = match request::parse(arguments) {
             Ok(request) => request,
-            Err(error) => return Frame::error(error),
+            Err(error) => return Frame::error(error.to_string()),
         };
         if self.must_log_in() && !spec.is_some_and(|spec| spec.flags.has(Flags::NO_AUTH)) {
             return Frame::error(NO_AUTH);

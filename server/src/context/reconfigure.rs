@@ -3,7 +3,8 @@
 
 use crate::activity::slow_log;
 use crate::context::ServerContext;
-use crate::redis::quote;
+use crate::redis::{RequestError, invalid, quote};
+use crate::util::InvalidSetting;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::Notifications;
@@ -19,7 +20,7 @@ struct Setting {
     /// Returns the value, or `None` if this server lacks the setting.
     get: fn(&ServerContext) -> Option<String>,
     /// Checks a value. The error says what is allowed.
-    prepare: fn(&ServerContext, &str) -> Result<Change, String>,
+    prepare: fn(&ServerContext, &str) -> Result<Change, InvalidSetting>,
 }
 
 /// A change that has been checked.
@@ -54,7 +55,7 @@ static SETTINGS: [Setting; 6] = [
     Setting {
         name: NOTIFICATIONS,
         get: |server| Some(server.replica.engine().store().settings().notifications.to_string()),
-        prepare: |_, value| value.parse().map(Change::Notifications).map_err(|error| error.to_string()),
+        prepare: |_, value| value.parse().map(Change::Notifications).map_err(|error| InvalidSetting(error.to_string())),
     },
     Setting {
         name: "slowlog-log-slower-than",
@@ -82,13 +83,13 @@ static SETTINGS: [Setting; 6] = [
     },
 ];
 
-fn integer(value: &str, range: RangeInclusive<i64>) -> Result<i64, String> {
+fn integer(value: &str, range: RangeInclusive<i64>) -> Result<i64, InvalidSetting> {
     let number = value.parse().ok().filter(|number| range.contains(number));
-    number.ok_or_else(|| format!("the value must be an integer from {} to {}", range.start(), range.end()))
+    number.ok_or_else(|| format!("the value must be an integer from {} to {}", range.start(), range.end()).into())
 }
 
 /// Parses the name of a level in Skink or in Redis.
-fn log_level(value: &str) -> Result<LevelFilter, String> {
+fn log_level(value: &str) -> Result<LevelFilter, InvalidSetting> {
     match value.to_ascii_lowercase().as_str() {
         "off" | "nothing" => Ok(LevelFilter::OFF),
         "error" => Ok(LevelFilter::ERROR),
@@ -159,24 +160,24 @@ fn advice(name: &str) -> String {
 /// Checks the changes of a request. `known` lists all settings, fixed ones included.
 ///
 /// # Errors
-/// A setting is unknown, repeated or fixed, or its value is invalid. The error is the reply.
+/// A setting is unknown, repeated or fixed, or its value is invalid.
 pub(crate) fn check(
     server: &ServerContext,
     known: &[(&str, String)],
     pairs: &[(Bytes, Bytes)],
-) -> Result<Changes, String> {
+) -> Result<Changes, RequestError> {
     let mut changes: Vec<(&Setting, Change)> = Vec::new();
     for (name, value) in pairs {
         let Some((name, _)) = known.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
             let name = quote(name);
-            return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'"));
+            return Err(invalid(format!("Unknown option or number of arguments for CONFIG SET - '{name}'")));
         };
         let change = match SETTINGS.iter().find(|setting| setting.name == *name) {
-            None => Err(advice(name)),
+            None => Err(InvalidSetting(advice(name))),
             Some(_) if changes.iter().any(|(earlier, _)| earlier.name == *name) => Err("duplicate parameter".into()),
             Some(setting) => (setting.prepare)(server, &String::from_utf8_lossy(value)).map(|change| (setting, change)),
         };
-        let failure = |why| format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
+        let failure = |why| invalid(format!("CONFIG SET failed (possibly related to argument '{name}') - {why}"));
         changes.push(change.map_err(failure)?);
     }
     Ok(Changes(changes))

@@ -7,9 +7,9 @@ use thiserror::Error;
 
 /// An invalid request. The error's text is the reply, including its code; the connection stays open.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{}{}", if self.has_own_code() { "" } else { "ERR " }, self.without_code())]
 pub enum RequestError {
     /// There is no such command.
-    #[error("ERR unknown command '{name}', with args beginning with: {arguments}")]
     UnknownCommand {
         /// The start of its name.
         name: String,
@@ -17,7 +17,6 @@ pub enum RequestError {
         arguments: String,
     },
     /// The command has no such subcommand.
-    #[error("ERR unknown subcommand '{subcommand}'. Try {command} HELP.")]
     UnknownSubcommand {
         /// The start of the subcommand name that was sent.
         subcommand: String,
@@ -25,7 +24,6 @@ pub enum RequestError {
         command: String,
     },
     /// A command or subcommand that Redis has and Skink lacks. Libraries detect that by the start of Redis's error.
-    #[error("ERR unknown {kind} '{name}': Skink does not support this Redis {kind}; {advice}")]
     Unsupported {
         /// `command` or `subcommand`.
         kind: &'static str,
@@ -35,16 +33,12 @@ pub enum RequestError {
         advice: &'static str,
     },
     /// Too few arguments, too many, or not in pairs.
-    #[error("ERR wrong number of arguments for '{0}' command")]
     WrongArity(&'static str),
     /// Unknown or incompatible options.
-    #[error("ERR syntax error")]
     Syntax,
     /// Not an integer.
-    #[error("ERR value is not an integer or out of range")]
     NotAnInteger,
     /// A wrong argument count, for subcommands where Redis uses this wording.
-    #[error("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.")]
     SubcommandArity {
         /// The subcommand's name.
         subcommand: &'static str,
@@ -52,10 +46,10 @@ pub enum RequestError {
         command: &'static str,
     },
     /// `HELLO` with a version other than 2 and 3.
-    #[error("NOPROTO unsupported protocol version")]
     UnsupportedProtocolVersion,
+    /// No loaded script has the digest.
+    NoScript,
     /// An error whose text belongs to one family of commands.
-    #[error("ERR {0}")]
     Other(Cow<'static, str>),
 }
 
@@ -63,14 +57,37 @@ pub enum RequestError {
 const MAX_QUOTED_LEN: usize = 128;
 
 /// Creates an error with the code `ERR`.
-pub(super) fn invalid(text: impl Into<Cow<'static, str>>) -> RequestError {
+pub(crate) fn invalid(text: impl Into<Cow<'static, str>>) -> RequestError {
     RequestError::Other(text.into())
 }
 
 impl RequestError {
     /// Returns the text after `ERR`, for `EXECABORT`, or for the engine to report once it has looked at the key.
     pub(crate) fn without_code(&self) -> String {
-        self.to_string().trim_start_matches("ERR ").into()
+        match self {
+            Self::UnknownCommand { name, arguments } => {
+                format!("unknown command '{name}', with args beginning with: {arguments}")
+            }
+            Self::UnknownSubcommand { subcommand, command } => {
+                format!("unknown subcommand '{subcommand}'. Try {command} HELP.")
+            }
+            Self::Unsupported { kind, name, advice } => {
+                format!("unknown {kind} '{name}': Skink does not support this Redis {kind}; {advice}")
+            }
+            Self::WrongArity(command) => format!("wrong number of arguments for '{command}' command"),
+            Self::Syntax => "syntax error".into(),
+            Self::NotAnInteger => "value is not an integer or out of range".into(),
+            Self::SubcommandArity { subcommand, command } => {
+                format!("unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.")
+            }
+            Self::UnsupportedProtocolVersion => "NOPROTO unsupported protocol version".into(),
+            Self::NoScript => "NOSCRIPT No matching script. Please use EVAL.".into(),
+            Self::Other(text) => text.to_string(),
+        }
+    }
+
+    fn has_own_code(&self) -> bool {
+        matches!(self, Self::UnsupportedProtocolVersion | Self::NoScript)
     }
 
     pub(super) fn unknown_command(arguments: &Arguments) -> RequestError {

@@ -260,11 +260,11 @@ impl Host for ScriptHost<'_, '_> {
         }
     }
 
-    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String> {
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, RequestError> {
         match redis::find(&arguments) {
             Ok(spec) => Ok(self.execution.authorize(spec, &spec.parse(arguments)).is_ok()),
-            Err(RequestError::WrongArity(_)) => Err("ERR Wrong number of args for redis.acl_check_cmd()".into()),
-            Err(_) => Err("ERR Invalid command passed to redis.acl_check_cmd()".into()),
+            Err(RequestError::WrongArity(_)) => Err(redis::invalid("Wrong number of args for redis.acl_check_cmd()")),
+            Err(_) => Err(redis::invalid("Invalid command passed to redis.acl_check_cmd()")),
         }
     }
 }

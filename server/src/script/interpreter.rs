@@ -7,7 +7,7 @@ use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::proxy::errors::check_active;
-use crate::redis::{ScriptName, ScriptRequest};
+use crate::redis::{RequestError, ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
 use bytes::{Bytes, BytesMut};
@@ -20,6 +20,7 @@ use skink_replication::batch::round::{CurrentScript, Ending, Round, reply_too_lo
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use skink_replication::types::metrics::rounded_micros;
 use std::collections::{BTreeSet, HashMap};
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +30,6 @@ use std::time::Instant;
 const MAX_USERS: usize = 1024;
 
 pub(crate) const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
-const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// Lets the server's replica run scripts whenever it leads.
 pub(crate) fn attach(server: &Arc<ServerContext>) {
@@ -60,14 +60,17 @@ impl Interpreter {
         while round.run_next(|call, draft| {
             // A call changes nothing but the draft and the VM, and a panic discards both.
             let run = AssertUnwindSafe(|| {
-                let mut vm = idle_vm.take().map_or_else(Vm::new, Ok)?;
+                let mut vm = idle_vm
+                    .take()
+                    .map_or_else(Vm::new, Ok)
+                    .map_err(|error| no_effect(format!("ERR cannot start the Lua VM: {error}")))?;
                 vm.set_cancel_flag(Arc::clone(&is_cancelled));
                 let ending = self.run_call(&mut vm, call, draft, &current_script);
                 *idle_vm = Some(vm);
                 ending
             });
-            let ending = catch_unwind(run).unwrap_or_else(|_| Err("internal error; see the leader's log".into()));
-            ending.unwrap_or_else(|why| Ending::Refuse(Refusal::Rejected(format!("the script had no effect: {why}"))))
+            let ending = catch_unwind(run).unwrap_or_else(|_| Err(no_effect("internal error; see the leader's log")));
+            ending.unwrap_or_else(Ending::Refuse)
         }) {}
         if let Ok(server) = self.environment.server() {
             server.lua_memory.store(idle_vm.as_ref().map_or(0, Vm::used_memory) as u64, Ordering::Relaxed);
@@ -80,17 +83,17 @@ impl Interpreter {
         call: &Bytes,
         draft: &mut Draft,
         current_script: &CurrentScript,
-    ) -> Result<Ending, String> {
+    ) -> Result<Ending, Refusal> {
         let began = Instant::now();
         let Call { rules, version, watched, body } =
-            call::decode(call).map_err(|error| format!("invalid call: {error}"))?;
+            call::decode(call).map_err(|error| no_effect(format!("invalid call: {error}")))?;
         if self.users.len() >= MAX_USERS {
             self.users.clear();
         }
         let user = match rules {
             Some(rules) => {
                 let parsed = self.users.entry(rules).or_insert_with_key(|rules| User::with_rules(rules));
-                Some(parsed.as_ref().ok_or("the leader cannot parse the caller's rules")?)
+                Some(parsed.as_ref().ok_or_else(|| no_effect("the leader cannot parse the caller's rules"))?)
             }
             None => None,
         };
@@ -130,7 +133,7 @@ impl Interpreter {
             }
         };
         let CallRun { reply, has_watched_key_changed, execution: Execution { denial, tolerated, draft, .. }, .. } = run;
-        let reply = call::compress_reply(reply.freeze()).map_err(|error| error.to_string())?;
+        let reply = call::compress_reply(reply.freeze()).map_err(no_effect)?;
         let run_us = Some(rounded_micros(began.elapsed()));
         let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us, tolerated };
         if is_aborted {
@@ -139,6 +142,10 @@ impl Interpreter {
         answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
         Ok(Ending::Commit(answer.encode()))
     }
+}
+
+fn no_effect(why: impl Display) -> Refusal {
+    Refusal::Rejected(format!("the script had no effect: {why}"))
 }
 
 fn flush_command(flush: Flush) -> Command {
@@ -207,11 +214,11 @@ impl CallRun<'_> {
         // Ends a long transaction of scripts once the round is cancelled.
         self.execution.environment.server()?;
         if let ScriptRequest::Run { script: ScriptName::Source(source), .. } | ScriptRequest::Load(source) = request
-            && let Err(reason) = lua::check_source_len(source)
+            && let Err(error) = lua::check_source_len(source)
         {
             // Unlike the compiler's other errors, this is a limit (L5).
             self.current_script.set(Some(lua::sha1(source)));
-            return Err(Abort::Rejected(reason));
+            return Err(Abort::Rejected(error.without_code()));
         }
         let reply = match request {
             ScriptRequest::Run { script: name, keys, arguments, access } => match self.find(name)? {
@@ -230,7 +237,7 @@ impl CallRun<'_> {
                     run.is_interrupted = self.execution.environment.server().is_err();
                     return result;
                 }
-                Err(error) => Frame::error(error),
+                Err(error) => Frame::error(error.to_string()),
             },
             ScriptRequest::Load(source) => match self.compile(source) {
                 Ok((sha, _)) => {
@@ -240,7 +247,7 @@ impl CallRun<'_> {
                     }
                     Frame::bulk(hex(&sha))
                 }
-                Err(error) => Frame::error(error),
+                Err(error) => Frame::error(error.to_string()),
             },
             ScriptRequest::Exists(digests) => {
                 let mut replies = Vec::new();
@@ -263,7 +270,7 @@ impl CallRun<'_> {
 
     /// Returns a compiled script, or the error reply. A new one is stored unless even the workers of job queues have
     /// run out of disk space: client libraries send a source only once.
-    fn find(&mut self, name: &ScriptName) -> Result<Result<Script, String>, Abort> {
+    fn find(&mut self, name: &ScriptName) -> Result<Result<Script, RequestError>, Abort> {
         match name {
             ScriptName::Source(source) => {
                 let compiled = self.compile(source);
@@ -277,12 +284,12 @@ impl CallRun<'_> {
             }
             ScriptName::Digest(digest) => {
                 // Only the state says what is loaded. The VM may remember a script that was flushed or never committed.
-                let Some(sha) = self.stored(digest)? else { return Ok(Err(NO_SCRIPT.into())) };
+                let Some(sha) = self.stored(digest)? else { return Ok(Err(RequestError::NoScript)) };
                 if let Some(script) = self.vm.cached(&sha) {
                     return Ok(Ok(script));
                 }
                 let source = self.execution.on_draft(|draft| draft.script(&sha))?;
-                Ok(source.ok_or_else(|| NO_SCRIPT.into()).and_then(|source| self.vm.compile(sha, &source)))
+                Ok(source.ok_or(RequestError::NoScript).and_then(|source| self.vm.compile(sha, &source)))
             }
         }
     }
@@ -291,7 +298,7 @@ impl CallRun<'_> {
         Ok(self.execution.environment.server()?.replica.admission().has_headroom(WriteKind::Consume))
     }
 
-    fn compile(&mut self, source: &[u8]) -> Result<(Sha, Script), String> {
+    fn compile(&mut self, source: &[u8]) -> Result<(Sha, Script), RequestError> {
         let sha = lua::sha1(source);
         match self.vm.cached(&sha) {
             Some(script) => Ok((sha, script)),

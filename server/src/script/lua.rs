@@ -18,6 +18,7 @@ mod tests;
 pub(super) use compiler::check_source_len;
 pub use compiler::{MAX_SOURCE_LEN, Script};
 
+use crate::redis::RequestError;
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::Bytes;
 use compiler::Cache;
@@ -60,8 +61,8 @@ pub trait Host {
     /// Serves `redis.call` and `redis.pcall`. An error that the script may catch is a [`Frame::Error`].
     fn call(&mut self, arguments: Arguments) -> Result<Frame, Abort>;
 
-    /// Serves `redis.acl_check_cmd`. `Err` is the error to raise, with its code.
-    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String>;
+    /// Serves `redis.acl_check_cmd`. `Err` is the error to raise.
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, RequestError>;
 }
 
 /// A VM and its compiled scripts. It stays on the thread that created it, which needs a stack of [`STACK_SIZE`].
@@ -75,17 +76,14 @@ pub struct Vm {
 
 impl Vm {
     /// Creates a VM. `Err` is an error reply.
-    pub fn new() -> Result<Vm, String> {
-        let create = || {
-            let standard = StdLib::COROUTINE | StdLib::MATH | StdLib::OS | StdLib::STRING | StdLib::TABLE;
-            let lua = Lua::new_with(standard, LuaOptions::new())?;
-            let limits = Limits::install(&lua);
-            libraries::install(&lua)?;
-            let environment = Environment::install(&lua)?;
-            let encoder = ReplyEncoder::new(&lua)?;
-            mlua::Result::Ok(Vm { cache: Cache::default(), environment, encoder, limits, lua })
-        };
-        create().map_err(|error| format!("ERR cannot start the Lua VM: {error}"))
+    pub fn new() -> mlua::Result<Vm> {
+        let standard = StdLib::COROUTINE | StdLib::MATH | StdLib::OS | StdLib::STRING | StdLib::TABLE;
+        let lua = Lua::new_with(standard, LuaOptions::new())?;
+        let limits = Limits::install(&lua);
+        libraries::install(&lua)?;
+        let environment = Environment::install(&lua)?;
+        let encoder = ReplyEncoder::new(&lua)?;
+        Ok(Vm { cache: Cache::default(), environment, encoder, limits, lua })
     }
 
     /// Returns the bytes of the heap.
@@ -114,7 +112,7 @@ impl Vm {
     }
 
     /// Compiles and caches a script, which may start with a `#!lua` line. `Err` is the error reply.
-    pub fn compile(&mut self, sha: Sha, source: &[u8]) -> Result<Script, String> {
+    pub fn compile(&mut self, sha: Sha, source: &[u8]) -> Result<Script, RequestError> {
         let script = Script::compile(&self.lua, sha, source)?;
         self.cache.insert(script.clone());
         self.limits.release_garbage(&self.lua);
@@ -147,7 +145,9 @@ impl Vm {
         let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
             let frame = match from_lua::arguments(lua, &values, self.limits.max_memory())? {
                 Err(text) => Frame::error(text),
-                Ok(arguments) if is_acl_check => host.is_allowed(arguments).map_or_else(Frame::error, Frame::Boolean),
+                Ok(arguments) if is_acl_check => {
+                    host.is_allowed(arguments).map_or_else(|error| Frame::error(error.to_string()), Frame::Boolean)
+                }
                 Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
             };
             let value = to_lua::convert(lua, &frame, protocol(is_resp3))?;

@@ -99,7 +99,9 @@ pub fn run(mut arguments: ServeArguments, variables: &Variables) -> ExitCode {
     let code = code.unwrap_or_else(|error| {
         log.push_final(report::error_text(&error));
         match error {
-            ServeError::Start { source: StartError::Data(Fault::Incompatible(_)), .. } => ExitCode::from(EXIT_USAGE),
+            ServeError::Start { source: StartError::Data(Fault::Incompatible { .. }), .. } => {
+                ExitCode::from(EXIT_USAGE)
+            }
             _ => ExitCode::FAILURE,
         }
     });
@@ -171,7 +173,7 @@ fn serve(
         }
         Err(fault) => {
             log.push_final(report::error_text(&fault));
-            Ok(ExitCode::from(if matches!(fault, Fault::Incompatible(_)) { EXIT_USAGE } else { EXIT_FAULT }))
+            Ok(ExitCode::from(if matches!(fault, Fault::Incompatible { .. }) { EXIT_USAGE } else { EXIT_FAULT }))
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Lua scripts: arbitrary source, and arbitrary data through the libraries and the conversions.
 
+use skink_server::redis::RequestError;
 use bytes::{Bytes, BytesMut};
 use skink_server::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use skink_server::script::lua::{Abort, Host, STACK_SIZE, Vm, sha1};
@@ -31,7 +32,7 @@ impl Host for FuzzHost {
         Ok(frame(&mut arguments[0].iter().copied().take(64)))
     }
 
-    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String> {
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, RequestError> {
         Ok(arguments.len() > 1)
     }
 }
@@ -75,7 +76,7 @@ pub(crate) fn script(data: &[u8]) {
 }
 
 fn run(vm: &mut Vm, source: &[u8], data: &Bytes) -> Result<(), Abort> {
-    let script = vm.compile(sha1(source), source).map_err(Abort::Rejected)?;
+    let script = vm.compile(sha1(source), source).map_err(|error| Abort::Rejected(error.to_string()))?;
     for version in [ProtocolVersion::Resp2, ProtocolVersion::Resp3] {
         let (mut out, data) = (BytesMut::new(), std::slice::from_ref(data));
         vm.run(&script, data, data, &mut FuzzHost, &mut ReplyWriter::new(&mut out, version))?;

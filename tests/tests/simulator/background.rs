@@ -6,6 +6,7 @@ use crate::plan::MS;
 use crate::process::{Input, Job};
 use crate::world::{Next, World};
 use skink_engine::error::Fault;
+use skink_replication::batch::Refusal;
 use skink_replication::log_reader::archiver;
 
 impl World {
@@ -48,7 +49,7 @@ impl World {
                 // As in the real server, a failure only leaves a gap.
                 let _ = archiver::archive(&process.engine, &first, &cut, &mut || ());
                 let result = process.engine.checkpoint(&cut, false);
-                let answer = result.as_ref().map(|info| *info).map_err(ToString::to_string);
+                let answer = result.as_ref().map(|info| *info).map_err(|fault| Refusal::Unavailable(fault.to_string()));
                 if result.is_ok() && replies.is_empty() {
                     self.merged_spans += point_in_time::merge_spans(process.engine.archive())?;
                 }

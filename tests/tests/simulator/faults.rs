@@ -49,7 +49,7 @@ impl World {
             Fault::Io { .. } => machine.is_faulty,
             // Startup fails on a full disk and is retried.
             Fault::Full { .. } => machine.process.is_none() && machine.full_until > self.now,
-            Fault::Incompatible(_) => self.may_be_outdated(at),
+            Fault::Incompatible { .. } => self.may_be_outdated(at),
             _ => false,
         };
         // Corruption was detected, so the disk is replaced.

@@ -66,7 +66,7 @@ fn founding(plan: &Plan) -> Founding {
 /// Copies a fault that leads to a repair: corruption, a read error, or a lack of space.
 pub fn copy_of(fault: &Fault) -> Fault {
     match fault {
-        Fault::Corrupt { path, offset, what } => Fault::corrupt(path, *offset, what),
+        Fault::Corrupt { path, offset, what, .. } => Fault::corrupt(path, *offset, what),
         Fault::Io { action, path, source, .. } | Fault::Full { action, path, source } => {
             Fault::io(action, path)(source.raw_os_error().map_or(source.kind().into(), io::Error::from_raw_os_error))
         }

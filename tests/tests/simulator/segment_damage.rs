@@ -46,7 +46,7 @@ impl World {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return false };
         let fault = match fault {
-            Fault::Corrupt { path, offset, what } => Fault::corrupt(path, *offset, what),
+            Fault::Corrupt { path, offset, what, .. } => Fault::corrupt(path, *offset, what),
             Fault::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
                 Fault::io("opening", path)(source.kind().into())
             }

@@ -147,7 +147,7 @@ impl World {
             return Ok(());
         }
         match Engine::open(Environment { supported_version: OLD, ..environment }, root(), self.plan.engine_options()) {
-            Err(Fault::Incompatible(_)) => self.upgrade.seen.insert_if(Milestone::DirectoryRefused, true),
+            Err(Fault::Incompatible { .. }) => self.upgrade.seen.insert_if(Milestone::DirectoryRefused, true),
             other => return Err(format!("UPGRADE: the old release opens the directory of {at}: {:?}", other.err())),
         }
         Ok(())

@@ -200,7 +200,7 @@ impl SpanReader<'_> {
     }
 
     /// Returns a corruption fault at the record that was read last.
-    fn damaged(&self, what: impl Into<String>) -> Fault {
+    fn damaged(&self, what: impl std::fmt::Display) -> Fault {
         Fault::corrupt(&self.span.path, self.record, what)
     }
 

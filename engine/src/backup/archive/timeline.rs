@@ -107,7 +107,7 @@ impl Timeline {
                 Ok(())
             };
             match added {
-                Err(fault @ (Fault::Corrupt { .. } | Fault::Incompatible(_))) => damage.push(fault),
+                Err(fault @ (Fault::Corrupt { .. } | Fault::Incompatible { .. })) => damage.push(fault),
                 result => result?,
             }
         }

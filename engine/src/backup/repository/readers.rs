@@ -97,22 +97,26 @@ pub(crate) fn unmark_in_use(disk: &dyn Disk, backup: &Path, directory_id: u64) {
     }
 }
 
-/// Locks out readers of a backup. The inner error says who is reading it.
-pub(super) fn exclude(disk: &dyn Disk, backup: &Path) -> Result<Result<Lock, String>, Fault> {
+/// Who is reading a backup.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InUse {
+    #[error("it is being verified or restored")]
+    Locked,
+    #[error("an on-demand restore still reads it; if that restore has finished or was abandoned, remove {0}")]
+    Marked(PathBuf),
+}
+
+/// Locks out readers of a backup, unless it has one.
+pub(super) fn exclude(disk: &dyn Disk, backup: &Path) -> Result<Result<Lock, InUse>, Fault> {
     let lock = match disk.lock(&Manifest::path(backup)) {
-        Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            return Ok(Err("it is being verified or restored".into()));
-        }
+        Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Err(InUse::Locked)),
         lock => lock.map_err(Fault::io("locking", backup))?,
     };
     // A restore marks the backup while it holds its lock, so this listing is final.
     let root = backup.parent().unwrap_or(backup);
     let prefix = format!("{}{IN_USE}", backup.file_name().unwrap_or_default().display());
     Ok(match disk.list(root).map_err(Fault::io("listing", root))?.iter().find(|name| name.starts_with(&prefix)) {
-        Some(name) => Err(format!(
-            "an on-demand restore still reads it; if that restore has finished or was abandoned, remove {}",
-            root.join(name).display()
-        )),
+        Some(name) => Err(InUse::Marked(root.join(name))),
         None => Ok(lock),
     })
 }

@@ -33,8 +33,13 @@ use serde::{Deserialize, Serialize};
 /// A poll that finds nothing updates its consumer's time only if that is at least this old. Each update is a write.
 pub const SEEN_PRECISION_MS: u64 = 2000;
 
-/// Arguments, or the text of an error in them that Redis reports only after it has found the stream or the group.
-pub type Deferred<T> = Result<T, String>;
+/// Arguments, or an error in them that Redis reports only after it has found the stream or the group.
+pub type Deferred<T> = Result<T, InvalidArguments>;
+
+/// The error of a [`Deferred`]. Holds the reply, without its code.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct InvalidArguments(pub String);
 
 /// A command on streams. A key of another type is an error. In replies, an id is text, and an entry is an array of its
 /// id and an array of its fields and values.
@@ -374,7 +379,7 @@ fn fail<T>(text: &'static str) -> Evaluated<T> {
 }
 
 fn checked<T>(arguments: &Deferred<T>) -> Result<&T, CommandError> {
-    arguments.as_ref().map_err(|text| CommandError::Other(text.clone().into()))
+    arguments.as_ref().map_err(|error| CommandError::Other(error.0.clone().into()))
 }
 
 fn no_key_or_group(key: &[u8], group: &[u8], suffix: &str) -> CommandError {

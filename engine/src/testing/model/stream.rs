@@ -57,7 +57,7 @@ pub(super) fn names(command: &StreamCommand) -> Vec<&Bytes> {
 }
 
 fn valid<T>(arguments: &Deferred<T>) -> Checked<&T> {
-    arguments.as_ref().or_else(fail)
+    arguments.as_ref().or_else(|error| fail(&error.0))
 }
 
 /// What a command's outcome depends on besides the streams.

@@ -4,8 +4,8 @@ use super::collection::{count, key_with, member, some};
 use super::{START_MS, integer, order};
 use crate::command::StreamCommand;
 use crate::command::family::stream::{
-    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
-    StreamOperation as Op, Trim,
+    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress,
+    Reader, StreamId, StreamOperation as Op, Trim,
 };
 use bytes::Bytes;
 use proptest::bool::weighted as chance;
@@ -39,7 +39,7 @@ fn consumer() -> impl Strategy<Value = Bytes> {
 }
 
 fn deferred<S: Strategy + 'static>(valid: S) -> BoxedStrategy<Deferred<S::Value>> {
-    weighted(0.97, valid).prop_map(|it| it.ok_or_else(|| "syntax error".into())).boxed()
+    weighted(0.97, valid).prop_map(|it| it.ok_or_else(|| InvalidArguments("syntax error".into()))).boxed()
 }
 
 fn progress() -> BoxedStrategy<Deferred<Progress>> {

@@ -7,7 +7,7 @@ use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::manifest::ProxyPosition;
-use skink_engine::error::Fault;
+use skink_engine::error::{DecodeError, Fault};
 use skink_engine::position::{Instance, LogPosition};
 
 /// The catalog key under which the fast-forward is stored.
@@ -33,7 +33,7 @@ impl FastForward {
     ///
     /// # Errors
     /// Returns a description if the stored record cannot be decoded.
-    pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<(FastForward, LogPosition)>, String> {
+    pub fn load(catalog: &Catalog, checkpoint: Instance) -> Result<Option<(FastForward, LogPosition)>, DecodeError> {
         let Some(bytes) = catalog.get(CATALOG_KEY) else { return Ok(None) };
         let stored = match bytes.split_first() {
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(|error| error.to_string()),
@@ -62,7 +62,7 @@ impl FastForward {
     ///
     /// # Errors
     /// Returns a description if it is missing or cannot be decoded.
-    pub fn metadata(&self) -> Result<OrderingMetadata, String> {
+    pub fn metadata(&self) -> Result<OrderingMetadata, DecodeError> {
         OrderingMetadata::decode(&self.ordering)?.ok_or_else(|| "the consensus state is missing".into())
     }
 }

@@ -8,15 +8,20 @@ use crate::types::alarm::{Alarm, AlarmSet};
 const DISABLING_ALARMS: [Alarm; 5] =
     [Alarm::Corruption, Alarm::Divergence, Alarm::DiskFull, Alarm::NoQuorum, Alarm::StateLost];
 
+/// Why the cluster cannot do without a replica now, as one line.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct QuorumRisk(pub(crate) String);
+
 impl ClusterStatus {
     /// Checks that stopping any one replica would not interrupt the service. `own_alarms` are those of the reporting
     /// replica.
     ///
     /// # Errors
-    /// The reasons why it could, as one line.
-    pub fn check_safe_to_stop(&self, own_alarms: AlarmSet) -> Result<(), String> {
+    /// It could.
+    pub fn check_safe_to_stop(&self, own_alarms: AlarmSet) -> Result<(), QuorumRisk> {
         if self.own().is_some_and(|own| own.condition == Condition::Removed) {
-            return Err(format!("replica {} is no longer a member; ask another one", self.own));
+            return Err(QuorumRisk(format!("replica {} is no longer a member; ask another one", self.own)));
         }
         let members = self.replicas.len();
         let majority = members / 2 + 1;
@@ -34,13 +39,13 @@ impl ClusterStatus {
             }
         }
         if members == 1 {
-            Err("there is only one replica".into())
+            Err(QuorumRisk("there is only one replica".into()))
         } else if members == majority {
-            Err(format!("a cluster of {members} needs all of its replicas"))
+            Err(QuorumRisk(format!("a cluster of {members} needs all of its replicas")))
         } else if reliable.len() <= majority {
-            Err(problems.join("; "))
+            Err(QuorumRisk(problems.join("; ")))
         } else if self.leader.is_none() {
-            Err("no leader is known".into())
+            Err(QuorumRisk("no leader is known".into()))
         } else {
             Ok(())
         }
@@ -106,7 +111,7 @@ mod tests {
     }
 
     fn reason(status: &ClusterStatus) -> String {
-        status.check_safe_to_stop(AlarmSet::default()).err().unwrap_or_default()
+        status.check_safe_to_stop(AlarmSet::default()).err().map(|risk| risk.0).unwrap_or_default()
     }
 
     #[test]
@@ -146,6 +151,6 @@ mod tests {
         let alarms = Alarms::default();
         alarms.update(Alarm::Corruption, Some("a bad record".to_string()));
         let checked = cluster(&[Serving; 3]).check_safe_to_stop(alarms.active());
-        assert_eq!(checked.unwrap_err(), "replica 1 has the alarm corruption");
+        assert_eq!(checked.unwrap_err().0, "replica 1 has the alarm corruption");
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub type BatchReply = Box<dyn FnOnce(BatchOutcome) + Send>;
 
 /// Receives the outcome of a checkpoint.
-pub type CheckpointReply = Box<dyn FnOnce(Result<CheckpointInfo, String>) + Send>;
+pub type CheckpointReply = Box<dyn FnOnce(Result<CheckpointInfo, Refusal>) + Send>;
 
 /// Callback for the outcome of a membership change: success once it is in effect on this replica, or an error.
 pub type ChangeReply = Box<dyn FnOnce(Result<(), WriteError>) + Send>;

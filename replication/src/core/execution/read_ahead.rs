@@ -132,7 +132,7 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
         for OldBatch { number, header, position } in batches {
             // In-order execution reads a payload again if this fails, and reports the fault with its position.
             let body = read(position).filter(|body| batch::plain_len(body) <= MAX_BYTES);
-            let commands = body.and_then(|body| batch::commands(&header, &body.into(), Fault::Refused).ok());
+            let commands = body.and_then(|body| batch::commands(&header, &body.into(), Fault::refused).ok());
             let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
             bytes += len;
             left -= 1;

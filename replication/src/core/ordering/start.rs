@@ -226,7 +226,7 @@ impl Ordering {
     pub(crate) fn check_wal_covers(&self, cx: &Context, older: &Manifest, last: Instance) -> Result<(), Fault> {
         let uncovered =
             || Fault::Refused(format!("the WAL lacks entries between instances {} and {last}", older.instance));
-        let fast_forward = FastForward::load(cx.catalog()?, older.instance).map_err(Fault::Refused)?;
+        let fast_forward = FastForward::load(cx.catalog()?, older.instance).map_err(Fault::refused)?;
         if fast_forward.is_some() || older.instance < self.configuration().start() {
             return Err(uncovered());
         }

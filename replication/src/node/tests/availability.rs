@@ -98,7 +98,7 @@ fn errors_name_full_disk_and_then_lost_quorum() {
     let told = Arc::clone(&answer);
     cluster.node(leader).checkpoint(Box::new(move |result| *told.lock() = Some(result)));
     cluster.until("the checkpoint request is answered", |_| answer.lock().is_some());
-    let why = answer.lock().take().unwrap().unwrap_err();
+    let why = answer.lock().take().unwrap().unwrap_err().to_string();
     assert!(why.contains(&format!("the disk of replica {full} is full")), "{why}");
     // Writes are already refused, so no write timeout can reveal the lost quorum.
     cluster.kill(full);

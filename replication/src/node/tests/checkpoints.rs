@@ -98,7 +98,7 @@ fn checkpoint_request_fails_without_quorum() {
     let tell = Arc::clone(&told);
     cluster.node(1).checkpoint(Box::new(move |result| *tell.lock() = Some(result)));
     cluster.until("it is answered", |_| told.lock().is_some());
-    let why = told.lock().take().and_then(Result::err).unwrap();
+    let why = told.lock().take().and_then(Result::err).unwrap().to_string();
     assert!(why.contains("no majority"), "{why}");
     cluster.heal();
     cluster.check_equal(&[1, 2, 3]);

@@ -45,7 +45,7 @@ fn checkpoint_request_reports_full_disk() {
     let told = answer.clone();
     cluster.node(full).checkpoint(Box::new(move |result| *told.lock() = Some(result)));
     cluster.until("it is answered", |_| answer.lock().is_some());
-    let error = answer.lock().take().unwrap().unwrap_err();
+    let error = answer.lock().take().unwrap().unwrap_err().to_string();
     assert!(error.contains("disk is full"), "{error}");
 }
 

@@ -21,7 +21,6 @@ use crate::cluster::metadata::fast_forward::FastForward;
 use crate::core::Core;
 use crate::core::checkpoint::Checkpoints;
 use crate::core::context::Context;
-use crate::core::ordering::Ordering;
 use crate::core::peers::message::handoff::Handoff;
 use crate::paxos::{Candidacy, Event, ReplicaId};
 use crate::recovery::Recovery;
@@ -83,17 +82,19 @@ impl Recovery {
         let is_recent = instance > base && instance >= ahead && core.paxos().accepted() <= checked_log_end;
         let metadata = match record.metadata() {
             Ok(metadata) if is_recent && metadata.configuration.id() == core.configuration().id() => {
-                store(&core.cx, &mut core.ordering, &record)?.map(|()| metadata)
+                // The record precedes the corresponding WAL frame, and a restart that finds only the record treats the
+                // fast-forward as made.
+                core.ordering.store_fast_forward(core.cx.catalog()?, &record).map(|()| metadata)
             }
-            Ok(_) => Err("it is stale or belongs to another configuration".into()),
-            Err(what) => Err(what),
+            Ok(_) => Err(Fault::InvalidPeerData("it is stale or belongs to another configuration".into())),
+            Err(error) => Err(Fault::InvalidPeerData(error.to_string())),
         };
         let metadata = match metadata {
-            Ok(metadata) => metadata,
-            Err(what) => {
-                self.decline(core, donor, instance, &what);
+            Err(fault @ (Fault::InvalidPeerData(_) | Fault::Full { .. })) => {
+                self.decline(core, donor, instance, &fault.to_string());
                 return Ok(());
             }
+            result => result?,
         };
         tracing::info!(%donor, %instance, %base, "hand-off started; skipping the missed log entries");
         if core.ordering.has_unread_wal() {
@@ -146,14 +147,5 @@ impl Recovery {
         engine.store().note_state_replaced(instance);
         let manifest = engine.checkpoints().newest_checkpoint()?.manifest().clone();
         Ok(Some(Offer { manifest, metadata }))
-    }
-}
-
-/// Stores the fast-forward in the catalog. This precedes the corresponding WAL frame, and a restart that finds only
-/// the record treats the fast-forward as made. The inner error reports a full disk.
-fn store(cx: &Context, ordering: &mut Ordering, record: &FastForward) -> Result<Result<(), String>, Fault> {
-    match ordering.store_fast_forward(cx.catalog()?, record) {
-        Err(fault) if fault.is_transient() => Ok(Err(fault.to_string())),
-        result => result.map(Ok),
     }
 }

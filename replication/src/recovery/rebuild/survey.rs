@@ -4,6 +4,7 @@
 //! overlaps every quorum that this replica was part of, so it has every decided entry, and it can decide the barrier.
 
 use crate::cluster::bootstrap::{Announcement, Found};
+use crate::cluster::status::QuorumRisk;
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use skink_engine::directory::manifest::Shape;
 use std::collections::BTreeMap;
@@ -51,14 +52,15 @@ impl Survey {
     }
 
     /// Returns the cluster to join, or why the rebuild must wait.
-    pub(super) fn permission(&self, now: Duration) -> Result<Found, String> {
+    pub(super) fn permission(&self, now: Duration) -> Result<Found, QuorumRisk> {
         let own = self.own;
-        let configuration = self.configuration.as_ref().ok_or("no member of its cluster has answered")?;
+        let configuration =
+            self.configuration.as_ref().ok_or(QuorumRisk("no member of its cluster has answered".into()))?;
         if !configuration.has_member(own) {
-            return Err(format!("replica {own} is no longer a member"));
+            return Err(QuorumRisk(format!("replica {own} is no longer a member")));
         }
         if !configuration.can_spare_a_member() {
-            return Err(format!("a cluster of {} has no quorum without it", configuration.members().len()));
+            return Err(QuorumRisk(format!("a cluster of {} has no quorum without it", configuration.members().len())));
         }
         let (mut reliable, mut problems) = (Vec::new(), Vec::new());
         for member in configuration.members().iter().filter(|member| **member != own) {
@@ -68,8 +70,9 @@ impl Survey {
             }
         }
         let founding = reliable.first().and_then(|it| it.founding.clone());
-        let founding =
-            founding.filter(|_| reliable.len() >= configuration.majority()).ok_or(problems.join(", and "))?;
+        let founding = founding
+            .filter(|_| reliable.len() >= configuration.majority())
+            .ok_or(QuorumRisk(problems.join(", and ")))?;
         let known = reliable.iter().flat_map(|it| &it.incarnations).filter(|(replica, _)| *replica == own);
         let last_incarnation = known.map(|(_, incarnation)| *incarnation).fold(FOUNDERS_INCARNATION, Ord::max);
         Ok(Found { founding, configuration: configuration.clone(), log_file_len: None, last_incarnation })

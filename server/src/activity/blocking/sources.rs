@@ -5,7 +5,7 @@ use crate::redis::{Awaited, Sources};
 use sha2::{Digest, Sha256};
 use skink_engine::command::family::list::ListOperation;
 use skink_engine::command::family::sorted_set::SortedSetOperation;
-use skink_engine::command::family::stream::StreamId;
+use skink_engine::command::family::stream::{Deferred, StreamId};
 use skink_engine::command::{Action, Command, ListCommand, Reply, SortedSetCommand, StreamCommand, Transaction};
 
 /// Returns the class of the waiter of the client with this ID.
@@ -71,7 +71,7 @@ pub(super) fn supply(reply: &Reply) -> u64 {
 }
 
 /// Returns the IDs of an `XREAD`.
-fn positions(command: &Command) -> &[Result<Option<StreamId>, String>] {
+fn positions(command: &Command) -> &[Deferred<Option<StreamId>>] {
     if let Action::Stream(StreamCommand::Read { after, reader: None, .. }) = &command.action { after } else { &[] }
 }
 

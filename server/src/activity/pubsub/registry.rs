@@ -3,7 +3,7 @@
 //! A subscription gets the messages of the instances after the one at which it began. A subscriber that cannot have
 //! one of them is lost: it gets no more, and its connection must close.
 
-use crate::redis::SubscriptionKind as Kind;
+use crate::redis::{RequestError, SubscriptionKind as Kind, invalid};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::{Matcher, Pattern, Publish};
@@ -163,20 +163,20 @@ impl Registry {
     }
 
     /// Adds all of the subscriptions or none. The error is the reply.
-    pub(super) fn add(&mut self, id: u64, kind: Kind, names: &[Bytes], since: Instance) -> Result<(), String> {
+    pub(super) fn add(&mut self, id: u64, kind: Kind, names: &[Bytes], since: Instance) -> Result<(), RequestError> {
         let (topics, Limits { subscriptions, name_len, .. }) = (&mut self.topics[kind as usize], self.limits);
         let is_new = |name: &&Bytes| topics.get(*name).is_none_or(|topic| !topic.subscribers.contains_key(&id));
         let new: BTreeSet<&Bytes> = names.iter().filter(is_new).collect();
         let count = new.len() + self.subscribers.get(&id).map_or(0, |it| it.subscriptions);
         if count > subscriptions || new.iter().any(|name| name.len() > name_len) {
-            return Err(format!(
-                "ERR a connection may subscribe to at most {subscriptions} channels and patterns, of at most \
+            return Err(invalid(format!(
+                "a connection may subscribe to at most {subscriptions} channels and patterns, of at most \
                  {name_len} bytes each"
-            ));
+            )));
         }
         let bytes: usize = new.iter().map(|name| charge(kind, name, !topics.contains_key(*name))).sum();
         if self.subscription_bytes + bytes > self.limits.total_bytes {
-            return Err("ERR out of subscription memory: use fewer channels and patterns, or another replica".into());
+            return Err(invalid("out of subscription memory: use fewer channels and patterns, or another replica"));
         }
         self.subscription_bytes += bytes;
         self.subscribers.entry(id).or_insert_with(|| Subscriber { since, ..Subscriber::default() }).subscriptions =

@@ -59,7 +59,7 @@ impl Subscriptions {
         // Copy, so that the names do not pin the input buffer.
         let names: Vec<Bytes> = names.iter().map(|name| Bytes::copy_from_slice(name)).collect();
         if let Err(error) = self.registry.lock().add(self.id, kind, &names, since) {
-            return Frame::error(error);
+            return Frame::error(error.to_string());
         }
         let add = |name: Bytes| {
             if self.names[kind as usize].insert(name.clone()) {

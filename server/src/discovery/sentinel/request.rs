@@ -1,6 +1,6 @@
 //! Parses the requests of the Sentinel port. Those that the data port also has go through its command table.
 
-use crate::redis::{self, ConnectionRequest, Flags, Request, RequestError, quote, table};
+use crate::redis::{self, ConnectionRequest, Flags, Request, RequestError, invalid, quote, table};
 use crate::resp::Arguments;
 use bytes::Bytes;
 
@@ -35,18 +35,18 @@ pub(crate) enum Topic {
 }
 
 /// Returns the error for a command that the Sentinel port does not have.
-pub(crate) fn unknown(command: &str) -> String {
-    format!("ERR unknown command '{command}': this is the Sentinel port, which only names addresses")
+fn unknown(command: &str) -> RequestError {
+    invalid(format!("unknown command '{command}': this is the Sentinel port, which only names addresses"))
 }
 
-/// Parses a request. The error is the reply.
-pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, String> {
+/// Parses a request.
+pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, RequestError> {
     let command = arguments.first().map_or_else(String::new, |name| quote(name));
     let rest = arguments.get(1..).unwrap_or_default();
     match command.to_ascii_lowercase().as_str() {
         "sentinel" => query(rest).map(SentinelRequest::Query),
         name if table::lookup(name.as_bytes()).is_some_and(|spec| spec.flags.has(Flags::SENTINEL)) => {
-            match redis::parse(arguments).map_err(|error| error.to_string())? {
+            match redis::parse(arguments)? {
                 Request::Connection(request, _) => Ok(SentinelRequest::Shared(request)),
                 Request::Execute { .. } | Request::Script { .. } => Err(unknown(&command)),
             }
@@ -55,7 +55,7 @@ pub(crate) fn parse(arguments: Arguments) -> Result<SentinelRequest, String> {
     }
 }
 
-fn query(arguments: &[Bytes]) -> Result<Query, String> {
+fn query(arguments: &[Bytes]) -> Result<Query, RequestError> {
     let (subcommand, rest) = arguments.split_first().ok_or_else(|| wrong_arity("sentinel"))?;
     let subcommand = quote(subcommand);
     let name = subcommand.to_ascii_lowercase();
@@ -75,17 +75,17 @@ fn query(arguments: &[Bytes]) -> Result<Query, String> {
         "sentinels" => about(Topic::Sentinels),
         "ckquorum" => about(Topic::Quorum),
         name if RECONFIGURING.contains(&name) => {
-            return Err(format!(
-                "ERR SENTINEL {} is not supported: the replicas elect their leader themselves, and are configured with \
+            return Err(invalid(format!(
+                "SENTINEL {} is not supported: the replicas elect their leader themselves, and are configured with \
                  the options of skink serve",
                 name.to_ascii_uppercase()
-            ));
+            )));
         }
-        _ => return Err(RequestError::UnknownSubcommand { subcommand, command: "SENTINEL".into() }.to_string()),
+        _ => return Err(RequestError::UnknownSubcommand { subcommand, command: "SENTINEL".into() }),
     };
     query.ok_or_else(|| wrong_arity(&format!("sentinel|{name}")))
 }
 
-fn wrong_arity(command: &str) -> String {
-    format!("ERR wrong number of arguments for '{command}' command")
+fn wrong_arity(command: &str) -> RequestError {
+    invalid(format!("wrong number of arguments for '{command}' command"))
 }

@@ -7,6 +7,7 @@ use super::link::{Connector, Link};
 use super::remote::Remote;
 use super::report::Report;
 use skink_replication::types::address::Endpoint;
+use std::io;
 use std::time::Duration;
 
 /// The pause between two polls.
@@ -60,24 +61,24 @@ impl<'a> Poller<'a> {
                     self.pause = POLL_INTERVAL;
                     return outcome;
                 }
-                Err(error) => errors.push(format!("{}: {error:.MAX_ERROR_LEN$}", self.server)),
+                Err(error) => errors.push(format!("{}: {:.MAX_ERROR_LEN$}", self.server, error.to_string())),
             }
         }
         (self.last_reply, self.pause) = (None, MAX_RETRY_INTERVAL.min(2 * self.pause));
         Outcome::Failed(errors.join("; ").replace(char::is_control, " "))
     }
 
-    async fn ask(&mut self, remote: &Remote) -> Result<Outcome, String> {
+    async fn ask(&mut self, remote: &Remote) -> io::Result<Outcome> {
         let mut link = match self.link.take() {
             Some(link) => link,
-            None => self.connector.connect(&self.server).await.map_err(|error| error.to_string())?,
+            None => self.connector.connect(&self.server).await?,
         };
-        let reply = link.poll().await.map_err(|error| error.to_string())?;
+        let reply = link.poll().await?;
         if self.last_reply.as_ref() == Some(&reply) {
             self.link = Some(link);
             return Ok(Outcome::Unchanged);
         }
-        let report = Report::decode(&reply, &remote.shard, &self.server)?;
+        let report = Report::decode(&reply, &remote.shard, &self.server).map_err(io::Error::other)?;
         self.last_reply = Some(reply);
         match report.members.as_slice() {
             [primary, follower, ..] if primary.address == self.server => self.server = follower.address.clone(),

@@ -9,6 +9,7 @@
 use crate::config::{PeerAddress, Shard};
 use serde::{Deserialize, Serialize};
 use skink_engine::command::ShardState;
+use skink_engine::error::DecodeError;
 use skink_engine::key::slot::SlotSet;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::types::address::Endpoint;
@@ -49,11 +50,13 @@ impl Report {
     ///
     /// # Errors
     /// The reply is malformed, or describes another cluster.
-    pub(super) fn decode(bytes: &[u8], shard: &Shard, server: &Endpoint) -> Result<Report, String> {
+    pub(super) fn decode(bytes: &[u8], shard: &Shard, server: &Endpoint) -> Result<Report, DecodeError> {
         let mut report: Report = serde_json::from_slice(bytes).map_err(|error| format!("invalid reply: {error}"))?;
         let Some(name) = &report.name else { return Err("it is not a shard: correct the shard map".into()) };
         if (name, report.slots) != (&shard.name, shard.slots) {
-            return Err(format!("it belongs to shard {name:.64} with slots {}: correct the shard map", report.slots));
+            return Err(
+                format!("it belongs to shard {name:.64} with slots {}: correct the shard map", report.slots).into()
+            );
         }
         // Replies to clients quote the addresses, and derive unique node IDs from the numbers.
         let is_valid = |(index, member): (usize, &Member)| {
@@ -85,9 +88,9 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use super::{Endpoint, Report, Shard};
+    use super::{DecodeError, Endpoint, Report, Shard};
 
-    fn decode(name: &str, slots: &str, members: &str) -> Result<Report, String> {
+    fn decode(name: &str, slots: &str, members: &str) -> Result<Report, DecodeError> {
         let shard = Shard { name: "a".into(), slots: "0-9".parse().unwrap(), servers: Vec::new(), from_split: false };
         let text = format!(r#"{{"name":{name},"slots":"{slots}","state":{{"Retired":7}},"members":[{members}]}}"#);
         let report = Report::decode(text.as_bytes(), &shard, &Endpoint { host: "dialed".into(), port: 9 })?;
@@ -115,7 +118,7 @@ mod tests {
             (r#""a""#, "0-9", &member.replace(":1,", ":16,"), "invalid reply"),
             (r#""a""#, "0-9", &"[".repeat(9000), "invalid reply"),
         ] {
-            let error = decode(name, slots, members).unwrap_err();
+            let error = decode(name, slots, members).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

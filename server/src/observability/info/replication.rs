@@ -87,7 +87,7 @@ pub(super) fn stop_safety(status: &ClusterStatus, own_alarms: AlarmSet) -> Field
     let checked = status.check_safe_to_stop(own_alarms);
     vec![
         ("safe_to_stop", u8::from(checked.is_ok()).to_string()),
-        ("unsafe_to_stop_reason", checked.err().unwrap_or_default()),
+        ("unsafe_to_stop_reason", checked.err().map(|risk| risk.to_string()).unwrap_or_default()),
     ]
 }
 

@@ -8,8 +8,8 @@ use crate::redis::table::Release::{self, V0_3};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources, quote};
 use skink_engine::command::family::stream::{
-    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
-    StreamOperation as Op, Trim,
+    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress,
+    Reader, StreamId, StreamOperation as Op, Trim,
 };
 use skink_engine::command::{Order, StreamCommand};
 use std::time::Duration;
@@ -134,7 +134,7 @@ fn on_group(reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Checke
 }
 
 fn defer<T>(parsed: Checked<T>) -> Deferred<T> {
-    parsed.map_err(|error| error.without_code())
+    parsed.map_err(|error| InvalidArguments(error.without_code()))
 }
 
 /// Takes the next argument if it is this keyword and a value follows it.

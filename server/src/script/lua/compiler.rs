@@ -2,6 +2,7 @@
 
 use super::errors::{SCRIPT_CHUNK, excerpt};
 use super::{Sha, dialect};
+use crate::redis::{RequestError, invalid};
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua};
 use std::collections::HashMap;
@@ -24,32 +25,33 @@ pub struct Script {
 }
 
 impl Script {
-    pub(super) fn compile(lua: &Lua, sha: Sha, source: &[u8]) -> Result<Script, String> {
-        check_source_len(source).map_err(|reason| format!("ERR {reason}"))?;
+    pub(super) fn compile(lua: &Lua, sha: Sha, source: &[u8]) -> Result<Script, RequestError> {
+        check_source_len(source)?;
         let has_shebang = source.starts_with(b"#!");
-        let start = if has_shebang { memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")? } else { 0 };
+        let start =
+            if has_shebang { memchr::memchr(b'\n', source).ok_or(invalid("Invalid script shebang"))? } else { 0 };
         let (shebang, body) = source.split_at(start);
         let is_read_only = has_shebang && forbids_writes(&String::from_utf8_lossy(shebang))?;
         let body = dialect::translate(body);
         // Luau would silently take it for the end of the source.
         if body.contains(&0) {
-            return Err("ERR Error compiling script (new function): NUL byte outside a string or comment".into());
+            return Err(invalid("Error compiling script (new function): NUL byte outside a string or comment"));
         }
         let (function, bytecode_len) = load(lua, &body).map_err(|error| {
             let message = match error {
                 mlua::Error::SyntaxError { message, .. } => message,
                 other => other.to_string(),
             };
-            format!("ERR Error compiling script (new function): user_script:{}", excerpt(message.as_bytes()))
+            invalid(format!("Error compiling script (new function): user_script:{}", excerpt(message.as_bytes())))
         })?;
         Ok(Script { is_read_only, has_shebang, function, sha, bytecode_len })
     }
 }
 
-/// Checks a source against [`MAX_SOURCE_LEN`]. The error has no code.
-pub(crate) fn check_source_len(source: &[u8]) -> Result<(), String> {
+/// Checks a source against [`MAX_SOURCE_LEN`].
+pub(crate) fn check_source_len(source: &[u8]) -> Result<(), RequestError> {
     if source.len() > MAX_SOURCE_LEN {
-        return Err(format!("script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments"));
+        return Err(invalid(format!("script is longer than {MAX_SOURCE_LEN} bytes; pass its data as arguments")));
     }
     Ok(())
 }
@@ -65,8 +67,8 @@ fn load(lua: &Lua, source: &[u8]) -> mlua::Result<(Function, usize)> {
 }
 
 /// Validates a shebang line, and returns whether it has the flag `no-writes`.
-fn forbids_writes(shebang: &str) -> Result<bool, String> {
-    let error = |what: &str, word: &str| format!("ERR {what}: {}", excerpt(word.as_bytes()));
+fn forbids_writes(shebang: &str) -> Result<bool, RequestError> {
+    let error = |what: &str, word: &str| invalid(format!("{what}: {}", excerpt(word.as_bytes())));
     let mut words = shebang.split_ascii_whitespace();
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
         return Err(error("Unexpected engine in script shebang", engine));

@@ -4,6 +4,7 @@ use super::compiler::MAX_CACHED_SCRIPTS;
 use super::from_lua::MAX_DEPTH;
 use super::limits::{MAX_EXPANSION, Reservation, root_cause};
 use super::{Abort, Host, MAX_SOURCE_LEN, STACK_SIZE, Vm, sha1, to_lua};
+use crate::redis::{RequestError, invalid};
 use crate::resp::ProtocolVersion::{Resp2, Resp3};
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
@@ -46,8 +47,8 @@ impl Host for FakeHost {
         })
     }
 
-    fn is_allowed(&self, arguments: Arguments) -> Result<bool, String> {
-        arguments.get(1).map(|key| key == "public").ok_or("ERR invalid".into())
+    fn is_allowed(&self, arguments: Arguments) -> Result<bool, RequestError> {
+        arguments.get(1).map(|key| key == "public").ok_or(invalid("invalid"))
     }
 }
 
@@ -66,7 +67,7 @@ fn run_as(vm: &mut Vm, version: ProtocolVersion, source: &str) -> String {
     vm.set_cancel_flag(host.0.clone());
     let script = match vm.cached(&sha).map_or_else(|| vm.compile(sha, source.as_bytes()), Ok) {
         Ok(script) => script,
-        Err(error) => return error,
+        Err(error) => return error.to_string(),
     };
     let result = vm.run(&script, &["k".into()], &["a".into()], &mut host, &mut ReplyWriter::new(&mut out, version));
     assert!(!source.contains("unreachable") || !host.0.load(Ordering::Relaxed), "{source} went on");

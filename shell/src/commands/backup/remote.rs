@@ -22,7 +22,7 @@ impl Remote {
         coverage.warning("the backup", address).inspect(|warning| report::warn(warning));
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
-        let manifest = Manifest::decode(&manifest).map_err(BackupError::Unexpected)?;
+        let manifest = Manifest::decode(&manifest).map_err(|error| BackupError::Unexpected(error.to_string()))?;
         Ok((Remote(client), manifest))
     }
 

@@ -2,8 +2,8 @@
 
 use super::{key, keys};
 use crate::command::family::stream::{
-    Claim, DeliveryTime, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId,
-    StreamOperation as Op, Trim,
+    Claim, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress, Reader,
+    StreamId, StreamOperation as Op, Trim,
 };
 use crate::command::{Order, StreamCommand};
 
@@ -41,7 +41,12 @@ pub(super) fn samples() -> Vec<StreamCommand> {
     ];
     let reader = Some(Box::new(Reader { group: "g".into(), consumer: "c".into(), acknowledges: true }));
     let others = [
-        StreamCommand::Read { keys: keys(), after: vec![Ok(Some(first)), Err("e".into())], count: 5, reader },
+        StreamCommand::Read {
+            keys: keys(),
+            after: vec![Ok(Some(first)), Err(InvalidArguments("e".into()))],
+            count: 5,
+            reader,
+        },
         StreamCommand::MissingConsumers { keys: keys(), group: "g".into(), consumer: "c".into() },
         StreamCommand::SeeConsumer { keys: keys(), group: "g".into(), consumer: "c".into() },
         StreamCommand::LastIds { keys: keys() },

@@ -157,7 +157,7 @@ pub(crate) fn start(
         must_stop.must_stop.store(result.is_err() || must_stop.must_stop.load(Ordering::Acquire), Ordering::Release);
         closes.state.lock().is_closed = true;
         closes.wake.notify_all();
-        must_stop.wake_up();
+        must_stop.jobs.wake_up();
         sweeper.stop();
         result
     })?;
@@ -208,10 +208,10 @@ impl Worker {
             };
             match job {
                 Some(BackgroundJob::CheckIncoming(incoming)) => {
-                    let _ = self.shared.push(Job::IncomingChecked(incoming.finish().map(Box::new)));
+                    self.shared.jobs.push(Job::IncomingChecked(incoming.finish().map(Box::new)));
                 }
                 Some(BackgroundJob::RemoveIncoming(checked)) => {
-                    let _ = self.shared.push(Job::IncomingChecked(Err(checked.discard())));
+                    self.shared.jobs.push(Job::IncomingChecked(Err(checked.discard())));
                 }
                 Some(BackgroundJob::RemoveOldCopies) => {
                     if let Err(fault) = engine.directory().remove_old_copies(engine.environment()) {
@@ -384,7 +384,7 @@ impl Worker {
             reply(answer.clone());
         }
         self.common.wants_checkpoint.store(false, Ordering::Relaxed);
-        let _ = self.shared.push(Job::CheckpointDone(result.as_ref().ok().copied()));
+        self.shared.jobs.push(Job::CheckpointDone(result.as_ref().ok().copied()));
         // Early checkpoints leave many short spans. A backup or a shutdown should not wait for their merge.
         if result.is_ok()
             && !is_requested
@@ -411,7 +411,7 @@ impl Worker {
 
     fn abandon(&self, cut: &Cut) {
         self.shared.engine.checkpoints().abandon(cut);
-        let _ = self.shared.push(Job::CheckpointDone(None));
+        self.shared.jobs.push(Job::CheckpointDone(None));
     }
 
     /// Runs one maintenance step. Returns whether there was a step to run.
@@ -454,7 +454,7 @@ impl Worker {
         let wants_space = || engine.store().backup_backed_count() == 0 && engine.checkpoints().wants_space();
         if !self.common.wants_checkpoint.load(Ordering::Relaxed) && self.space.check(Instant::now(), wants_space) {
             self.common.wants_checkpoint.store(true, Ordering::Relaxed);
-            self.shared.wake_up();
+            self.shared.jobs.wake_up();
         }
         // Sweep even while compaction has work left, which can last for hours.
         allow_full(self.sweep_read_keys())?;

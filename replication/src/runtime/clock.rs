@@ -1,6 +1,8 @@
 //! The cluster time for all threads of a replica: for reads, `TIME`, the expiry scan and the archive's retention.
 
+use super::Replica;
 use crate::core::peers::clocks::{Origin, TimeSource};
+use skink_engine::command::ReadTime;
 use skink_engine::env::Clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -54,6 +56,26 @@ impl Clock for AgreedClock {
 
     fn is_trusted(&self) -> bool {
         self.is_known.load(Ordering::Acquire)
+    }
+}
+
+impl Replica {
+    /// Returns the time for a read, which is never before that of an executed command. Call this before reading the
+    /// state.
+    pub fn read_time(&self) -> ReadTime {
+        let settled_ms = self.shared.settled_ms.load(Ordering::Acquire);
+        let clock = self.shared.engine.environment().clock.now_ms();
+        ReadTime { now_ms: clock.max(settled_ms).max(self.order_time_ms()), settled_ms }
+    }
+
+    /// Returns the cluster time since 1970: the median of the members' clocks, or the local one until that is known.
+    pub fn cluster_time(&self) -> Duration {
+        self.shared.clock.now()
+    }
+
+    /// Returns the ordered time in milliseconds since 1970. It is at least the time of the last batch answered here.
+    pub fn order_time_ms(&self) -> u64 {
+        self.shared.time_ms.load(Ordering::Acquire)
     }
 }
 

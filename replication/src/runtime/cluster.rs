@@ -224,7 +224,7 @@ impl Runner {
         }
         self.node.shut_down();
         self.send();
-        self.shared.close();
+        self.shared.jobs.finish();
         let why = "the disk is full: accepted commands are waiting for space and are not in any checkpoint; free \
                    some space, and start again";
         if waits { Err(Fault::Refused(why.into())) } else { Ok(()) }
@@ -249,7 +249,7 @@ impl Runner {
 
     /// Returns how long the loop may sleep if no event arrives.
     pub(super) fn timeout(&self) -> Duration {
-        let has_work = self.node.has_work() || !self.shared.queue.lock().jobs.is_empty();
+        let has_work = self.node.has_work() || !self.shared.jobs.is_empty();
         if has_work || self.is_done() {
             return Duration::ZERO;
         }
@@ -286,7 +286,7 @@ impl Runner {
         }
         self.events = events;
         let is_idle = self.is_idle();
-        let jobs = std::mem::take(&mut self.shared.queue.lock().jobs);
+        let jobs = self.shared.jobs.take();
         for job in jobs {
             self.job(job)?;
         }
@@ -368,7 +368,7 @@ impl Runner {
                 self.is_stopping = Some(self.shared.request_time());
                 self.node.close_calls();
                 self.shared.statistics.is_serving.store(false, Ordering::Relaxed);
-                self.shared.queue.lock().is_closed = true;
+                self.shared.jobs.close();
             }
         }
         Ok(())

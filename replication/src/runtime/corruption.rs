@@ -3,6 +3,7 @@
 //! A replica of a cluster keeps the alarm until it has repaired the segment. Any server also clears it once the scrubber
 //! has verified every segment since the last report, for example because the corrupt data was deleted.
 
+use super::Replica;
 use crate::types::alarm::{Alarm, Alarms};
 use parking_lot::Mutex;
 use skink_engine::error::Fault;
@@ -56,5 +57,14 @@ impl Corruption {
             *state = State::default();
         }
         is_complete
+    }
+}
+
+impl Replica {
+    /// Reports corruption found by a read. A member of a cluster then repairs the segment.
+    pub fn on_corruption(&self, fault: &Fault) {
+        if let Fault::Corrupt { path, offset, what, .. } = fault {
+            self.shared.report_corruption("a read failed", Fault::corrupt(path, *offset, what));
+        }
     }
 }

@@ -11,9 +11,11 @@
 //! A replica that was away may not know the latest ordered time, so such a write first waits for the barrier while the
 //! time is unconfirmed.
 
+use super::Replica;
 use crate::core::peers::clocks::OrderedTime;
 use crate::types::alarm::{Alarm, Alarms};
 use parking_lot::Mutex;
+use skink_engine::env::Clock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use thiserror::Error;
 
@@ -39,14 +41,6 @@ impl ExpiryGuard {
         *self.time.lock() = time;
     }
 
-    pub(super) fn is_confirmed(&self) -> bool {
-        self.is_confirmed.load(Ordering::Acquire)
-    }
-
-    pub(super) fn confirm(&self) {
-        self.is_confirmed.store(true, Ordering::Release);
-    }
-
     /// The replica may have missed batches.
     pub(super) fn require_confirmation(&self) {
         self.is_confirmed.store(false, Ordering::Release);
@@ -57,5 +51,26 @@ impl ExpiryGuard {
         let ahead = self.time.lock().excess_ms(system_ms).map(|ms| ClockAhead { seconds: ms / 1000 });
         alarms.update(Alarm::ClockAhead, ahead.map(|ahead| ahead.to_string()));
         ahead.map_or(Ok(()), Err)
+    }
+}
+
+impl Replica {
+    /// Whether [`Replica::admit_expiry`] can be trusted. If not, wait for [`Replica::when_current`] and call
+    /// [`Replica::confirm_ordered_time`].
+    pub fn is_ordered_time_confirmed(&self) -> bool {
+        self.is_current() || self.shared.expiry_guard.is_confirmed.load(Ordering::Acquire)
+    }
+
+    /// A linearizable read has passed, so this replica has seen the time of every acknowledged batch.
+    pub fn confirm_ordered_time(&self) {
+        self.shared.expiry_guard.is_confirmed.store(true, Ordering::Release);
+    }
+
+    /// Whether a write that sets an expiry may be ordered now.
+    ///
+    /// # Errors
+    /// The ordered time is far ahead of the clocks.
+    pub fn admit_expiry(&self) -> Result<(), ClockAhead> {
+        self.shared.expiry_guard.check(self.shared.clock.system_ms(), &self.shared.alarms)
     }
 }

@@ -29,7 +29,7 @@ impl LogPreparation {
             if let Err(fault) = &result {
                 tracing::error!(%fault, "cannot create the next WAL file");
                 shared.must_stop.store(true, Ordering::Release);
-                shared.wake_up();
+                shared.jobs.wake_up();
             }
             result
         })?;

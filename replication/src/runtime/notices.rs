@@ -1,5 +1,6 @@
 //! What a replica tells its server without being asked: published messages, and notes from the servers of its peers.
 
+use super::{Job, Replica};
 use crate::node::Node;
 use crate::paxos::ReplicaId;
 use bytes::Bytes;
@@ -8,11 +9,11 @@ use skink_engine::position::Instance;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// An event for the [listener](super::Replica::listen).
+/// An event for the [listener](Replica::listen).
 pub enum Notice {
     /// The next published messages. Those of a batch that executes in order precede its replies.
     Published(Published),
-    /// What a peer has passed to [`Replica::send_note`](super::Replica::send_note).
+    /// What a peer has passed to [`Replica::send_note`].
     Note(ReplicaId, Bytes),
 }
 
@@ -44,5 +45,26 @@ impl Notices {
         if published != Published::default() {
             self.send(Notice::Published(published));
         }
+    }
+}
+
+impl Replica {
+    /// Sets the receiver of all later notices. It runs on the thread that drives the replica, and must not block.
+    ///
+    /// # Panics
+    /// Panics if there is one already.
+    pub fn listen(&self, listener: impl Fn(Notice) + Send + Sync + 'static) {
+        self.shared.notices.listen(listener);
+    }
+
+    /// Returns an instance that precedes every command submitted from now on, at any replica. It includes all commands
+    /// that were acknowledged here, or anywhere before a completed [read barrier](Replica::when_current) began.
+    pub fn horizon(&self) -> Instance {
+        self.shared.notices.horizon()
+    }
+
+    /// Sends bytes to the listener of a peer. They are lost if the peer is unreachable or its link is congested.
+    pub fn send_note(&self, peer: ReplicaId, bytes: Bytes) {
+        self.shared.jobs.push(Job::Note(peer, bytes));
     }
 }

@@ -1,6 +1,6 @@
 //! The request clock, for the threads that serve clients.
 
-use super::Shared;
+use super::{Replica, Shared};
 use std::cell::Cell;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use std::time::Duration;
 /// such a wait must not trigger.
 ///
 /// A script round pauses this clock, so a timeout on it would never end inside one. Two rules keep it from there: a
-/// shared [`Replica`](super::Replica) does not provide it, and it is not `Sync`, as everything must be that an
-/// [interpreter](super::Replica::set_interpreter) is created from.
+/// shared [`Replica`] does not provide it, and it is not `Sync`, as everything must be that an
+/// [interpreter](Replica::set_interpreter) is created from.
 ///
 /// ```compile_fail,E0277
 /// fn attach(replica: &mut skink_replication::runtime::Replica) {
@@ -29,12 +29,15 @@ pub struct RequestClock {
 }
 
 impl RequestClock {
-    pub(super) fn new(shared: Arc<Shared>) -> RequestClock {
-        RequestClock { shared, not_sync: PhantomData }
-    }
-
     /// Returns the time since the replica started, without the pauses.
     pub fn now(&self) -> Duration {
         self.shared.request_time()
+    }
+}
+
+impl Replica {
+    /// Returns the request clock. This needs exclusive access, which code inside a script round never has.
+    pub fn request_clock(&mut self) -> RequestClock {
+        RequestClock { shared: Arc::clone(&self.shared), not_sync: PhantomData }
     }
 }

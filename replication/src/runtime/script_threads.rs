@@ -3,6 +3,7 @@
 //! Some operations of an interpreter cannot be interrupted. The node ends the round at its deadline anyway, and the
 //! next round gets a new thread. A stuck thread keeps nothing of the replica alive, and exits if its call ever returns.
 
+use super::Replica;
 use crate::batch::Refusal;
 use crate::batch::round::{Ending, Round};
 use parking_lot::Mutex;
@@ -18,11 +19,11 @@ const MAX_STUCK: usize = 2;
 pub type Interpreter = Box<dyn FnMut(&mut Round)>;
 
 /// What a script thread needs.
-pub(super) struct Setup {
-    pub(super) create: Box<dyn Fn() -> Interpreter + Send + Sync>,
-    pub(super) stack_size: usize,
+struct Setup {
+    create: Box<dyn Fn() -> Interpreter + Send + Sync>,
+    stack_size: usize,
     /// Makes the replica collect a round's results. It must not keep the replica alive.
-    pub(super) on_round_end: Box<dyn Fn() + Send + Sync>,
+    on_round_end: Box<dyn Fn() + Send + Sync>,
 }
 
 /// Exists while a thread is busy with a round.
@@ -55,7 +56,7 @@ struct State {
 }
 
 impl ScriptThreads {
-    pub(super) fn set_up(&self, setup: Setup) {
+    fn set_up(&self, setup: Setup) {
         assert!(self.setup.set(Arc::new(setup)).is_ok(), "a replica has one interpreter");
     }
 
@@ -109,5 +110,25 @@ fn serve(setup: &Setup, rounds: &Receiver<Work>) {
         drop(busy);
         drop(round);
         (setup.on_round_end)();
+    }
+}
+
+impl Replica {
+    /// Sets how script calls run. `create` is called once on each script thread, which has `stack_size` bytes of stack.
+    ///
+    /// # Panics
+    /// Panics if this was called before.
+    pub fn set_interpreter(&self, stack_size: usize, create: impl Fn() -> Interpreter + Send + Sync + 'static) {
+        let standalone = self.standalone.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        let shared = Arc::downgrade(&self.shared);
+        let on_round_end = move || {
+            if let Some(standalone) = standalone.upgrade() {
+                standalone.help();
+            } else if let Some(shared) = shared.upgrade() {
+                shared.jobs.wake_up();
+            }
+        };
+        let setup = Setup { create: Box::new(create), stack_size, on_round_end: Box::new(on_round_end) };
+        self.shared.script_threads.set_up(setup);
     }
 }

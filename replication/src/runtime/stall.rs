@@ -3,8 +3,10 @@
 //!
 //! They also read the request clock here: the monotonic time without the waits for long scripts and commands.
 
+use super::Replica;
 use parking_lot::Mutex;
 use skink_engine::env::Clock;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The last sign of life of the replica thread; `None` before its first turn.
@@ -42,6 +44,32 @@ impl Pulse {
     pub(super) fn request_time(&self, clock: &impl Clock) -> Duration {
         let now = clock.elapsed();
         self.0.lock().map_or(Duration::ZERO, |beat| beat.request_time_at(now))
+    }
+}
+
+impl Replica {
+    /// Returns the time since a cluster member's event loop last made progress. This is short unless the disk is
+    /// unresponsive or the process was paused.
+    pub fn stalled_for(&self) -> Duration {
+        if self.is_clustered() { self.shared.pulse.age(&*self.shared.clock) } else { Duration::ZERO }
+    }
+
+    /// Returns whether the leader runs a long script. A write that is submitted now waits for it, and cannot be
+    /// withdrawn.
+    #[inline]
+    pub fn awaits_long_script(&self) -> bool {
+        self.shared.awaits_long_script.load(Ordering::Relaxed) && self.keeps_clients_waiting().is_none()
+    }
+
+    /// Returns the duration of the current stall if it exceeds the request timeout.
+    pub fn keeps_clients_waiting(&self) -> Option<Duration> {
+        let timeout = self.request_timeout()?;
+        Some(self.stalled_for()).filter(|duration| *duration > timeout)
+    }
+
+    /// Returns the request timeout; `None` on a standalone server, whose clients wait indefinitely.
+    pub fn request_timeout(&self) -> Option<Duration> {
+        Some(self.shared.options.cluster.as_ref()?.request_timeout)
     }
 }
 

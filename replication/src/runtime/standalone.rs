@@ -36,7 +36,7 @@ impl Turn {
     fn take(&mut self) {
         let runner = &mut self.runner;
         let result = catch_unwind(AssertUnwindSafe(|| runner.take_in().and_then(|()| runner.turn())));
-        self.fault = result.unwrap_or_else(|_| Err(super::broken_invariant())).err();
+        self.fault = result.unwrap_or_else(|_| Err(super::startup::broken_invariant())).err();
     }
 
     /// Returns whether the event loop has finished.
@@ -52,7 +52,7 @@ impl Standalone {
 
     /// Runs the replica thread's main loop.
     pub(super) fn run(&self, background_thread: JoinHandle<Result<(), Fault>>) -> Result<(), Fault> {
-        self.shared.sleeps_in(std::thread::current());
+        self.shared.jobs.sleeps_in(std::thread::current());
         while let Some(timeout) = self.take_turn() {
             if !timeout.is_zero() {
                 std::thread::park_timeout(timeout);
@@ -84,13 +84,14 @@ impl Standalone {
                 return;
             }
         }
-        self.shared.wake_up();
+        self.shared.jobs.wake_up();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Opened, Replica, ReplicaOptions};
+    use super::super::startup::Opened;
+    use super::super::{Replica, ReplicaOptions};
     use super::Standalone;
     use crate::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand};
     use skink_engine::command::{Command, Put, PutMode};

@@ -2,7 +2,7 @@
 //! long.
 
 use super::joining::transport_fault;
-use super::spawn;
+use crate::thread::spawn;
 use crate::transport::{Transport, TransportError, TransportEvent, Waker};
 use skink_engine::error::Fault;
 use std::sync::Arc;

@@ -27,7 +27,7 @@ impl WatermarkThread {
         let thread = spawn("skink-watermark", move || {
             run(&shared).inspect_err(|_| {
                 shared.must_stop.store(true, Ordering::Release);
-                shared.wake_up();
+                shared.jobs.wake_up();
             })
         });
         thread.map(WatermarkThread)

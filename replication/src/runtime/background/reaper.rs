@@ -62,7 +62,7 @@ impl Reaper {
         self.due = begun + self.interval().max(share * begun.elapsed());
         if !commands.is_empty() {
             let in_flight = Arc::clone(&self.in_flight);
-            let _ = shared.push(Job::Reap(commands, Box::new(move |_| drop(in_flight))));
+            shared.jobs.push(Job::Reap(commands, Box::new(move |_| drop(in_flight))));
         }
         Ok(())
     }

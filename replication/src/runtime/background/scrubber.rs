@@ -43,7 +43,7 @@ impl Worker {
             // The scrubber skips segments that are not installed, such as those that could not be.
             Ok(()) if engine.store().installed_count() == engine.store().segment_count() => {
                 if self.shared.corruption.segment_verified(engine.store().segment_count()) {
-                    let _ = self.shared.push(Job::Verified);
+                    self.shared.jobs.push(Job::Verified);
                 }
             }
             Ok(()) => {}

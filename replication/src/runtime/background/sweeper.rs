@@ -73,6 +73,6 @@ fn run(shared: &Shared, stop: &Receiver<()>) {
 /// Proposes to delete those of the keys that have expired.
 pub(super) fn propose(shared: &Shared, keys: &[KeyBuf]) {
     for keys in keys.chunks(SWEEP_KEYS) {
-        let _ = shared.push(Job::Sweep(keys.to_vec()));
+        shared.jobs.push(Job::Sweep(keys.to_vec()));
     }
 }

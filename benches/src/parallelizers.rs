@@ -11,7 +11,7 @@ use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::{Instance, Revision};
 use skink_replication::batch::LocalCommand;
-use skink_replication::parallelizer::pool::{Options, Pool, Work};
+use skink_replication::parallelizer::pool::{Options, OwnedWork, Pool};
 use skink_replication::parallelizer::work::Executor;
 use skink_replication::parallelizer::{self, BatchNumber, Footprints, Kind, Touch, Unit};
 use std::sync::Arc;
@@ -121,9 +121,9 @@ fn execute(kind: Kind, batches: &[Batch]) -> Result<Duration> {
     };
     let work = batches.iter().zip(1..).filter_map(|(batch, number)| {
         let commands = batch.iter().map(command).collect();
-        Some(Work { instance: Instance::new(number)?, time_ms: 0, commands, is_awaited: true })
+        Some(OwnedWork { instance: Instance::new(number)?, time_ms: 0, commands, is_awaited: true })
     });
-    let mut waiting = work.collect::<Vec<Work>>().into_iter();
+    let mut waiting = work.collect::<Vec<OwnedWork>>().into_iter();
     let options = Options { workers: 2, parallelizer: kind, ..Options::default() };
     let mut pool = Pool::start(&options, Arc::new(BusyExecutor))?;
     let start = Instant::now();

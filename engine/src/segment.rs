@@ -38,7 +38,7 @@ mod tests;
 /// Returns a version's contribution to its segment's digest.
 #[cfg(test)]
 pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64) -> u64 {
-    record::Head::new(key, content).content_digest(key_hash)
+    record::RecordHead::new(key, content).content_digest(key_hash)
 }
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
@@ -340,7 +340,7 @@ impl Segment {
     /// # Errors
     /// The install failed; the segment remains waiting.
     #[inline]
-    pub fn lock(&self, place: &Place) -> Result<Guard<'_>, Fault> {
+    pub fn lock(&self, place: &Place) -> Result<SegmentGuard<'_>, Fault> {
         self.install(self.state.lock(), place)
     }
 
@@ -349,7 +349,7 @@ impl Segment {
     ///
     /// # Errors
     /// As [`Segment::lock`].
-    pub fn lock_soon(&self, place: &Place) -> Result<Option<Guard<'_>>, Fault> {
+    pub fn lock_soon(&self, place: &Place) -> Result<Option<SegmentGuard<'_>>, Fault> {
         let timeout = if self.is_held_up.load(Ordering::Relaxed) { Duration::ZERO } else { Duration::from_millis(250) };
         let state = self.state.try_lock_for(timeout);
         self.is_held_up.store(state.is_none(), Ordering::Relaxed);
@@ -357,7 +357,7 @@ impl Segment {
     }
 
     #[inline]
-    fn install<'s>(&'s self, mut state: MutexGuard<'s, State>, place: &Place) -> Result<Guard<'s>, Fault> {
+    fn install<'s>(&'s self, mut state: MutexGuard<'s, State>, place: &Place) -> Result<SegmentGuard<'s>, Fault> {
         if let Phase::Waiting(cut) = &state.phase {
             let began = place.environment.clock.elapsed();
             let installed = install::install(place, self.id, cut)?;
@@ -366,15 +366,15 @@ impl Segment {
             state.phase = Phase::Installed(Box::new(installed));
             self.is_installed.store(true, Ordering::Release);
         }
-        Ok(Guard { segment: self, state, is_changed: false })
+        Ok(SegmentGuard { segment: self, state, is_changed: false })
     }
 
     /// Locks the segment only if it is installed. A waiting segment has nothing in memory to compact, refresh or
     /// verify.
-    pub fn lock_installed(&self) -> Option<Guard<'_>> {
+    pub fn lock_installed(&self) -> Option<SegmentGuard<'_>> {
         let state = self.state.lock();
         // Not `then_some`: a guard must never be constructed for a waiting segment.
-        matches!(state.phase, Phase::Installed(_)).then(|| Guard { segment: self, state, is_changed: false })
+        matches!(state.phase, Phase::Installed(_)).then(|| SegmentGuard { segment: self, state, is_changed: false })
     }
 
     /// Returns the index memory to prefetch for a key, if the lock is free.
@@ -456,14 +456,14 @@ impl Held<'_> {
 }
 
 /// A locked, installed segment. Dropping the guard publishes the segment's counters.
-pub(crate) struct Guard<'s> {
+pub(crate) struct SegmentGuard<'s> {
     segment: &'s Segment,
     state: MutexGuard<'s, State>,
     /// Whether the counters may have changed.
     is_changed: bool,
 }
 
-impl Guard<'_> {
+impl SegmentGuard<'_> {
     /// Returns the segment's id.
     pub fn id(&self) -> SegmentId {
         self.segment.id
@@ -525,7 +525,7 @@ impl Guard<'_> {
         installed.reserve(len)
     }
 
-    /// Writes a version into space that was [reserved](Guard::reserve) earlier.
+    /// Writes a version into space that was [reserved](SegmentGuard::reserve) earlier.
     ///
     /// # Errors
     /// The replaced version is corrupt.
@@ -572,7 +572,7 @@ impl Guard<'_> {
     }
 }
 
-impl Drop for Guard<'_> {
+impl Drop for SegmentGuard<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.is_changed {

@@ -38,7 +38,7 @@ use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::{Guard, Place, Segment, SegmentCut, backup_backed_len};
+use crate::segment::{Place, Segment, SegmentCut, SegmentGuard, backup_backed_len};
 use generations::Generations;
 use layout::Layout;
 use long_nodes::LongNodes;
@@ -281,7 +281,7 @@ impl Store {
     }
 
     /// Locks a segment, installing it first if necessary.
-    pub(crate) fn lock_segment(&self, index: usize) -> Result<Guard<'_>, Fault> {
+    pub(crate) fn lock_segment(&self, index: usize) -> Result<SegmentGuard<'_>, Fault> {
         self.segments[index].lock(&self.place)
     }
 

@@ -55,7 +55,7 @@ use crate::core::ordering::divergence::check_not_diverged;
 use crate::core::ordering::proposals::{OWN_PROXY, ProposalGate};
 use crate::core::ordering::start::StartPoint;
 use crate::core::ordering::{Ordering, rollback_detection};
-use crate::core::peers::Session;
+use crate::core::peers::SessionInfo;
 use crate::core::peers::message::handoff::{CutOffer, Handoff};
 use crate::core::peers::message::{PeerMessage, SegmentCopy, Transfer};
 use crate::core::peers::statuses::Reach;
@@ -324,7 +324,7 @@ impl Node {
     pub fn connected(&mut self, peer: ReplicaId, session: SessionNumber, incarnation: u64, version: WireVersion) {
         let Node { core, recovery, .. } = self;
         let (since, opened) = (core.cx.now, core.cx.elapsed());
-        core.cx.peers.open(peer, Session { since, opened, number: session, incarnation, version });
+        core.cx.peers.open(peer, SessionInfo { since, opened, number: session, incarnation, version });
         core.ordering.divergence.forget(peer);
         core.cx.send(peer, PeerMessage::Summary(core.ordering.divergence.summary(&core.ordering.paxos)));
         core.cx.send(peer, PeerMessage::Ping(opened));

@@ -45,7 +45,7 @@ pub use checkpoints::Needed;
 pub use configuration::{Ballot, Configuration, MAX_ADDRESS_LEN, ReplicaId};
 pub use durability::CycleNumber;
 pub use entry::{Barrier, Entry};
-pub use event::{Delivered, DeliveredContent, Effect, Event, Leadership, Refusal};
+pub use event::{Delivered, DeliveredContent, Effect, Event, Leadership, PaxosRefusal};
 pub use frame::{FrameError, OrderingFrame, StopSign, Suffix};
 pub use liveness::Ticks;
 pub use message::{Envelope, Heartbeat, Message, MessageError, Request, Sequence, Sign, Sync};

@@ -33,7 +33,7 @@ mod slots;
 
 pub(crate) use sentinel::SentinelConnection;
 
-use crate::activity::blocking::waiter::Step;
+use crate::activity::blocking::waiter::WaiterStep;
 use crate::activity::clients::{Client, Usage};
 use crate::activity::counters::ThreadCounters;
 use crate::activity::feed::FeedReader;
@@ -42,7 +42,7 @@ use crate::config::sizes::{MAX_OUTPUT, SMALL_INPUT};
 use crate::config::timeouts::{HALF_CLOSE_TIME, MIN_RETURN_DELAY, UNATTENDED_SEARCH_TIME};
 use crate::context::ServerContext;
 use crate::net::Port;
-use crate::net::admission::Slot;
+use crate::net::admission::ConnectionSlot;
 use crate::net::socket::Socket;
 use crate::proxy::Proxy;
 use crate::redis::Request;
@@ -161,7 +161,12 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Creates a connection for a registered client.
-    pub(crate) fn new(context: Rc<ThreadContext>, socket: Socket, slot: Rc<Slot>, client: Arc<Client>) -> Connection {
+    pub(crate) fn new(
+        context: Rc<ThreadContext>,
+        socket: Socket,
+        slot: Rc<ConnectionSlot>,
+        client: Arc<Client>,
+    ) -> Connection {
         let auth = Auth::new(Arc::clone(&context.server), Port::Data, slot, socket.client, Arc::clone(&client));
         Connection {
             socket,
@@ -508,7 +513,7 @@ impl Connection {
                 self.publish_usage();
                 return Ok(false);
             };
-            if is_new && matches!(step, Step::Probe(_)) {
+            if is_new && matches!(step, WaiterStep::Probe(_)) {
                 self.consumer_updates.submit_if_due(&self.context, blocking.waiter());
             }
             self.take_step(step, is_stale);

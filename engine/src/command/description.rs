@@ -3,7 +3,7 @@
 
 pub(super) mod demand;
 
-use super::family::delivery::Slot;
+use super::family::delivery::DeliverySlot;
 use super::sizes::CHUNK_LEN;
 use super::tree::{OrphanPart, WORK_PER_ENTRY};
 use super::{
@@ -64,7 +64,7 @@ pub enum Keys<'a> {
         /// The lists.
         lists: &'a [Bytes],
         /// The name of the record.
-        slot: &'a Slot,
+        slot: &'a DeliverySlot,
     },
     /// The owners, anchors and nodes of these orphans, in any space.
     Orphans(&'a [OrphanPart]),

@@ -38,7 +38,7 @@ const SECTOR: usize = 512;
 
 type FileId = u64;
 
-struct Content {
+struct FileData {
     memory: SharedMemory,
     len: u64,
     /// Bytes that take disk space. The rest of the file is a hole.
@@ -54,10 +54,10 @@ struct Content {
     unreadable: Vec<u64>,
 }
 
-impl Content {
-    fn new(memory: SharedMemory, durable: Vec<u8>) -> Content {
+impl FileData {
+    fn new(memory: SharedMemory, durable: Vec<u8>) -> FileData {
         let len = durable.len() as u64;
-        Content {
+        FileData {
             memory,
             len,
             allocated: len,
@@ -95,7 +95,7 @@ struct World {
     /// See [`SimDisk::set_size`].
     size: u64,
     next_file: FileId,
-    files: BTreeMap<FileId, Content>,
+    files: BTreeMap<FileId, FileData>,
     names: BTreeMap<PathBuf, Node>,
     durable_names: BTreeMap<PathBuf, Node>,
     name_changes: Vec<NameChange>,
@@ -319,7 +319,7 @@ impl SimDisk {
 }
 
 impl World {
-    fn content(&mut self, path: &Path) -> io::Result<&mut Content> {
+    fn content(&mut self, path: &Path) -> io::Result<&mut FileData> {
         match self.names.get(path) {
             Some(Node::File(id)) => self.files.get_mut(id).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound)),
             Some(Node::Folder) => Err(io::Error::from(io::ErrorKind::IsADirectory)),
@@ -327,7 +327,7 @@ impl World {
         }
     }
 
-    fn file(&mut self, id: FileId) -> io::Result<&mut Content> {
+    fn file(&mut self, id: FileId) -> io::Result<&mut FileData> {
         self.files.get_mut(&id).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
     }
 
@@ -416,7 +416,7 @@ impl Disk for SimDisk {
                     let id = world.next_file;
                     world.next_file += 1;
                     let memory = SharedMemory::new(world.max_file_len)?;
-                    world.files.insert(id, Content::new(memory, Vec::new()));
+                    world.files.insert(id, FileData::new(memory, Vec::new()));
                     world.set_name(path, Node::File(id));
                     id
                 }
@@ -432,7 +432,7 @@ impl Disk for SimDisk {
             Some(Node::Folder) => Ok(Metadata { len: 0, allocated: 0, links: 1, modified_s: None, is_folder: true }),
             Some(Node::File(id)) => {
                 let links = world.names.values().filter(|node| **node == Node::File(id)).count() as u64;
-                let Content { len, allocated, .. } = *world.file(id)?;
+                let FileData { len, allocated, .. } = *world.file(id)?;
                 Ok(Metadata { len, allocated, links, modified_s: None, is_folder: false })
             }
         })

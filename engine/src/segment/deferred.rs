@@ -1,7 +1,7 @@
 //! Deferred versions: new versions of heads and nodes that stay in memory until they are *written back* to the file.
 //!
 //! Every change to a collection rewrites the path to its head (T2), so most of these versions are replaced within
-//! microseconds. A segment keeps only the latest one of each key, and readers get it from the [`Guard`].
+//! microseconds. A segment keeps only the latest one of each key, and readers get it from the [`SegmentGuard`].
 //!
 //! - **W1.** A deferred version replaces a stored one with the same type and expiry, and names a tree if that one does.
 //!   Creation, deletion and any other change are written through, so the index, the counts and the tombstones are
@@ -10,8 +10,8 @@
 //! - **W3.** Whatever reads revisions or values from the file begins with a write-back: a cut, a pin, a walk over the
 //!   keys, and a hand-off's receiver. At any other time, a write-back changes nothing that a command can observe.
 
-use super::Guard;
-use super::record::{Content, Head, Kind};
+use super::SegmentGuard;
+use super::record::{Content, Kind, RecordHead};
 use crate::command::{self, Stored};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space, ValueType, record_len};
@@ -85,7 +85,7 @@ impl Deferred {
     }
 }
 
-impl Guard<'_> {
+impl SegmentGuard<'_> {
     /// Returns a key's version if that is deferred.
     #[inline]
     pub fn deferred(&self, hash: KeyHash, key: Key<'_>) -> Option<Stored<'_>> {
@@ -95,8 +95,8 @@ impl Guard<'_> {
         Some(Stored { value_type, value: &version.value, revision, expires_at_ms })
     }
 
-    /// Like [`Guard::append`], but defers the version if it is of a collection and W1 allows that. The segment then
-    /// writes back its older versions until it has at most `limit` deferred bytes.
+    /// Like [`SegmentGuard::append`], but defers the version if it is of a collection and W1 allows that. The segment
+    /// then writes back its older versions until it has at most `limit` deferred bytes.
     ///
     /// # Errors
     /// A replaced version is corrupt.
@@ -129,9 +129,11 @@ impl Guard<'_> {
                 replaced_len
             }
             None => {
-                let is_alike = |old: &Head| (old.value_type, old.expires_at_ms, old.has_nodes) == counted(content);
+                let is_alike =
+                    |old: &RecordHead| (old.value_type, old.expires_at_ms, old.has_nodes) == counted(content);
                 // A head that is rarely written would only be copied once more.
-                let is_hot = |old: &Head| key.space == Space::NODES || old.revision.is_shortly_before(content.revision);
+                let is_hot =
+                    |old: &RecordHead| key.space == Space::NODES || old.revision.is_shortly_before(content.revision);
                 let stored = self.installed().newest(hash, key)?.map(|record| record.head).filter(is_hot);
                 let Some(stored) = stored.filter(|old| old.kind == Kind::Put && is_alike(old)) else {
                     return Ok(false);
@@ -161,7 +163,7 @@ impl Guard<'_> {
     /// Writes back the older half of the versions, repeatedly, until at most `limit` bytes are deferred.
     ///
     /// # Errors
-    /// Those of [`Guard::write_back_where`].
+    /// Those of [`SegmentGuard::write_back_where`].
     #[inline]
     pub fn write_back_beyond(&mut self, limit: u64) -> Result<(), Fault> {
         while self.state.deferred.len > limit {
@@ -207,7 +209,7 @@ impl Guard<'_> {
     /// Returns the digest that the segment would have after a write-back (S3).
     pub fn digest(&self) -> u64 {
         self.state.deferred.versions.iter().fold(self.installed().cut().totals.digest, |digest, version| {
-            let new = Head::new(version.key(), &version.content()).content_digest(version.hash.get());
+            let new = RecordHead::new(version.key(), &version.content()).content_digest(version.hash.get());
             digest.wrapping_sub(version.stored_digest).wrapping_add(new)
         })
     }

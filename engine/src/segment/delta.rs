@@ -13,7 +13,7 @@ use std::ops::Range;
 pub struct DeltaSlot(u32);
 
 #[derive(Clone, Copy)]
-struct Entry {
+struct DeltaEntry {
     digest: u32,
     newest: Pointer,
 }
@@ -21,7 +21,7 @@ struct Entry {
 /// Keys added since the image was built.
 #[derive(Default)]
 pub struct Delta {
-    entries: Vec<Entry>,
+    entries: Vec<DeltaEntry>,
     table: HashTable<u32>,
     /// Indexes into `entries`; the first `sorted_len` are in key order.
     order: Vec<u32>,
@@ -67,7 +67,7 @@ impl Delta {
     /// Inserts a key that is not yet in the delta.
     pub fn insert(&mut self, digest: u32, pointer: Pointer) {
         let number = self.entries.len() as u32;
-        self.entries.push(Entry { digest, newest: pointer });
+        self.entries.push(DeltaEntry { digest, newest: pointer });
         let entries = &self.entries;
         self.table.insert_unique(table_hash(digest), number, |&number| table_hash(entries[number as usize].digest));
         self.order.push(number);

@@ -13,7 +13,7 @@
 
 use super::file::SegmentFile;
 use super::record::Record;
-use super::{Guard, Segment};
+use super::{Segment, SegmentGuard};
 use crate::error::Fault;
 use crate::key::{KeyBuf, RECORD_ALIGN, RECORD_HEAD_LEN};
 use std::ops::Range;
@@ -224,7 +224,7 @@ impl Segment {
     }
 
     /// Locks the segment, unless its file has been replaced. The new file has a map of its own.
-    fn lock_with(&self, file: &SegmentFile) -> Option<Guard<'_>> {
+    fn lock_with(&self, file: &SegmentFile) -> Option<SegmentGuard<'_>> {
         self.lock_installed().filter(|guard| guard.installed().file.is_read_by(file))
     }
 }

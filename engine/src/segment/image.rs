@@ -73,11 +73,11 @@ impl ImageHeader {
 
 /// A key's slot in an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Slot(u32);
+pub struct ImageSlot(u32);
 
-impl Slot {
-    fn new(bucket: usize, place: usize) -> Slot {
-        Slot((bucket * PLACES + place) as u32)
+impl ImageSlot {
+    fn new(bucket: usize, place: usize) -> ImageSlot {
+        ImageSlot((bucket * PLACES + place) as u32)
     }
 
     fn bucket(self) -> usize {
@@ -227,7 +227,7 @@ impl Image {
     }
 
     /// Points a slot to its key's newest record.
-    pub fn set(&mut self, slot: Slot, pointer: Pointer) {
+    pub fn set(&mut self, slot: ImageSlot, pointer: Pointer) {
         let mut bucket = self.unverified_line(slot.bucket());
         let before = checksum(&bucket);
         set_pointer_in(&mut bucket, slot.place(), pointer);
@@ -262,7 +262,7 @@ impl Image {
         &self,
         digest: u32,
         is_it: impl FnMut(Pointer) -> Result<bool, E>,
-    ) -> Result<Option<Slot>, E> {
+    ) -> Result<Option<ImageSlot>, E> {
         Ok(self.probe(digest, |number| Ok(self.line(number)?), is_it)?.map(|(slot, _)| slot))
     }
 
@@ -272,7 +272,7 @@ impl Image {
         digest: u32,
         bucket_at: impl Fn(usize) -> Result<B, E>,
         mut is_it: impl FnMut(Pointer) -> Result<bool, E>,
-    ) -> Result<Option<(Slot, Pointer)>, E> {
+    ) -> Result<Option<(ImageSlot, Pointer)>, E> {
         let tag = digest as u8;
         for number in self.dimensions.home(digest)..self.dimensions.buckets() {
             let bucket = bucket_at(number)?;
@@ -281,7 +281,7 @@ impl Image {
                 if bucket[place] == tag && !is_free(bucket, place) {
                     let pointer = pointer_in(bucket, place);
                     if is_it(pointer)? {
-                        return Ok(Some((Slot::new(number, place), pointer)));
+                        return Ok(Some((ImageSlot::new(number, place), pointer)));
                     }
                 }
             }
@@ -295,7 +295,7 @@ impl Image {
     /// Returns the record of the key at `position` in key order.
     pub fn sorted(&self, position: usize) -> Result<Pointer, BadLine> {
         let at = self.dimensions.sorted_at(position);
-        let slot = Slot(u32_at(&self.line(at / LINE)?, at % LINE));
+        let slot = ImageSlot(u32_at(&self.line(at / LINE)?, at % LINE));
         Ok(pointer_in(&self.line(slot.bucket())?, slot.place()))
     }
 
@@ -383,7 +383,7 @@ impl Image {
             return Err("checksum mismatch in index image buckets".into());
         }
         let last_slot = body[dimensions.sorted_at(0)..].chunks_exact(4).map(|slot| u32_at(slot, 0)).max();
-        if last_slot.is_some_and(|slot| Slot(slot).bucket() >= dimensions.buckets()) {
+        if last_slot.is_some_and(|slot| ImageSlot(slot).bucket() >= dimensions.buckets()) {
             return Err("index image lists a slot that it does not have".into());
         }
         Ok((header, image))

@@ -12,9 +12,9 @@ use super::backup_backed::whole_pages;
 use super::delta::{Delta, DeltaSlot};
 use super::expiry_map::ExpiryMap;
 use super::file::{AppendFile, RecordFile, SegmentFile};
-use super::image::{Image, Slot};
+use super::image::{Image, ImageSlot};
 use super::rebuild::ReadError;
-use super::record::{Content, Head, Kind, Pointer, Record};
+use super::record::{Content, Kind, Pointer, Record, RecordHead};
 use super::totals::{Contribution, SpaceCount};
 use super::zone_map::ZoneMap;
 use super::{SegmentCut, Totals, install};
@@ -47,7 +47,7 @@ pub(crate) const PREFETCH_MAX: u64 = 1152;
 /// A key's slot in the index.
 #[derive(Debug, Clone, Copy)]
 enum Found {
-    Image(Slot),
+    Image(ImageSlot),
     Delta(DeltaSlot),
 }
 
@@ -326,7 +326,7 @@ impl Installed {
     /// # Errors
     /// The replaced version is corrupt.
     pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, frozen: u64) -> Result<(), Fault> {
-        self.write(hash, key, Head::new(key, content), content.value.unwrap_or_default(), frozen)
+        self.write(hash, key, RecordHead::new(key, content), content.value.unwrap_or_default(), frozen)
     }
 
     /// Like [`Installed::append`], but takes a prepared head and fills in its `previous` field.
@@ -334,7 +334,7 @@ impl Installed {
         &mut self,
         hash: KeyHash,
         key: Key<'_>,
-        head: Head,
+        head: RecordHead,
         value: &[u8],
         frozen: u64,
     ) -> Result<(), Fault> {
@@ -348,7 +348,7 @@ impl Installed {
             && old_pointer.offset() >= frozen
             && (old.kind, old.record_len) == (head.kind, head.record_len)
         {
-            let (head, offset) = (Head { previous: old.previous, ..head }, old_pointer.offset());
+            let (head, offset) = (RecordHead { previous: old.previous, ..head }, old_pointer.offset());
             let write = |room: &mut [u8]| pointer = head.write(key.name, value, file, offset, room);
             if self.appender().overwrite(offset, head.record_len as usize, write) {
                 self.zone_map.note(offset, head.revision.instance());
@@ -358,7 +358,7 @@ impl Installed {
                 return Ok(());
             }
         }
-        let head = Head { previous: previous.map_or(Pointer::NONE, |(_, pointer, _)| pointer), ..head };
+        let head = RecordHead { previous: previous.map_or(Pointer::NONE, |(_, pointer, _)| pointer), ..head };
         let offset = self.appender().tail();
         let write = |room: &mut [u8]| pointer = head.write(key.name, value, file, offset, room);
         self.appender().append(head.record_len as usize, write);
@@ -413,7 +413,13 @@ impl Installed {
         Ok(end)
     }
 
-    fn point_to(&mut self, hash: KeyHash, previous: Option<(Found, Pointer, Head)>, head: &Head, pointer: Pointer) {
+    fn point_to(
+        &mut self,
+        hash: KeyHash,
+        previous: Option<(Found, Pointer, RecordHead)>,
+        head: &RecordHead,
+        pointer: Pointer,
+    ) {
         let old = previous.map_or_else(Contribution::default, |(_, _, old)| Contribution::of(&old, hash));
         self.totals.replace(head.space, old, Contribution::of(head, hash));
         self.set_newest(hash, previous.map(|(found, old, _)| (found, old)), pointer);

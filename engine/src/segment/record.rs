@@ -83,7 +83,7 @@ pub enum Kind {
 
 /// A record's fixed fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Head {
+pub struct RecordHead {
     /// Put or tombstone.
     pub kind: Kind,
     /// The value's type.
@@ -116,16 +116,16 @@ fn u64_at(bytes: &[u8; RECORD_HEAD_LEN], at: usize) -> u64 {
     u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
 }
 
-impl Head {
+impl RecordHead {
     /// Builds the head for a new version and computes its value checksum.
-    pub fn new(key: Key<'_>, content: &Content<'_>) -> Head {
+    pub fn new(key: Key<'_>, content: &Content<'_>) -> RecordHead {
         let Key { space, name: key } = key;
         let (kind, value, expires_at_ms) = match content.value {
             Some(value) => (Kind::Put, value, content.expires_at_ms),
             None => (Kind::Tombstone, &[][..], 0),
         };
         assert!(key.len() <= MAX_KEY_LEN && u32::try_from(value.len() + RECORD_HEAD_LEN + key.len() + 8).is_ok());
-        Head {
+        RecordHead {
             kind,
             value_type: content.value_type,
             space,
@@ -141,13 +141,13 @@ impl Head {
     }
 
     /// Parses untrusted bytes. Returns `None` if the fields are inconsistent.
-    fn parse(bytes: &[u8; RECORD_HEAD_LEN]) -> Option<Head> {
+    fn parse(bytes: &[u8; RECORD_HEAD_LEN]) -> Option<RecordHead> {
         let kind = match bytes[16] {
             1 => Kind::Put,
             2 => Kind::Tombstone,
             _ => return None,
         };
-        let head = Head {
+        let head = RecordHead {
             kind,
             value_type: ValueType::from_number(bytes[17])?,
             space: Space::try_from(bytes[28]).ok()?,
@@ -169,9 +169,9 @@ impl Head {
 
     /// Verifies and returns the head and the key at the start of `bytes`, which were read from `offset` of `file`. They
     /// need not hold the value.
-    pub fn read(bytes: &[u8], file: FileId, offset: u64) -> Option<(Head, Key<'_>)> {
+    pub fn read(bytes: &[u8], file: FileId, offset: u64) -> Option<(RecordHead, Key<'_>)> {
         let fixed = bytes.first_chunk()?;
-        let head = Head::parse(fixed)?;
+        let head = RecordHead::parse(fixed)?;
         let covered = bytes.get(..head.value_offset())?;
         let key = Key::new(head.space, &covered[RECORD_HEAD_LEN..]);
         (head_checksum(covered, file, offset) == u32_at(fixed, 0)).then_some((head, key))
@@ -263,7 +263,7 @@ impl Content<'_> {
 #[derive(Debug, Clone, Copy)]
 pub struct Record<'a> {
     /// The fixed fields.
-    pub head: Head,
+    pub head: RecordHead,
     /// Its place in the segment file.
     pub pointer: Pointer,
     /// The key.
@@ -328,11 +328,11 @@ impl<'a> Record<'a> {
     fn head(
         get: &impl Fn(u64, usize) -> Option<&'a [u8]>,
         offset: u64,
-    ) -> Result<(&'a [u8; RECORD_HEAD_LEN], Head), &'static str> {
+    ) -> Result<(&'a [u8; RECORD_HEAD_LEN], RecordHead), &'static str> {
         let fixed: &[u8; RECORD_HEAD_LEN] = get(offset, RECORD_HEAD_LEN)
             .and_then(|bytes| bytes.try_into().ok())
             .ok_or("record header extends past the end of the segment")?;
-        Ok((fixed, Head::parse(fixed).ok_or("invalid record header")?))
+        Ok((fixed, RecordHead::parse(fixed).ok_or("invalid record header")?))
     }
 
     /// Verifies and returns the value.
@@ -378,7 +378,7 @@ impl<'a> Record<'a> {
     /// Like [`Record::stored`], but skips the checksum; for callers that have just verified it.
     #[inline]
     pub fn stored_unverified(&self) -> Option<Stored<'a>> {
-        let Head { kind, value_type, revision, expires_at_ms, .. } = self.head;
+        let RecordHead { kind, value_type, revision, expires_at_ms, .. } = self.head;
         (kind == Kind::Put).then_some(Stored { value_type, value: self.unchecked_value(), revision, expires_at_ms })
     }
 
@@ -390,7 +390,7 @@ impl<'a> Record<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Content, FileId, Head, Key, Kind, Pointer, Record, Space, ValueType};
+    use super::{Content, FileId, Key, Kind, Pointer, Record, RecordHead, Space, ValueType};
     use crate::position::Revision;
     use proptest::prelude::*;
 
@@ -399,7 +399,7 @@ mod tests {
     fn written(key: &[u8], value: Option<&[u8]>, previous: u64) -> Vec<u8> {
         let content =
             Content { value, value_type: ValueType::String, revision: Revision::from_raw(77), expires_at_ms: 5 };
-        let head = Head { previous: Pointer(previous), ..Head::new(key.into(), &content) };
+        let head = RecordHead { previous: Pointer(previous), ..RecordHead::new(key.into(), &content) };
         let mut room = vec![0xee; head.record_len as usize];
         head.write(key, value.unwrap_or_default(), FILE, 0, &mut room);
         room
@@ -442,11 +442,11 @@ mod tests {
         let key = Key::new(Space::database(15).unwrap(), b"key");
         let content =
             Content { value: Some(b""), value_type: ValueType::Stream, revision: Revision::ZERO, expires_at_ms: 0 };
-        let (head, mut bytes) = (Head::new(key, &content), [0; 56]);
+        let (head, mut bytes) = (RecordHead::new(key, &content), [0; 56]);
         head.write(key.name, b"", FILE, 0, &mut bytes);
         assert_eq!((bytes[17], bytes[28]), (5, 15));
         assert_eq!(read(&bytes).map(|record| (record.key, record.head)), Ok((key, head)));
-        assert_ne!(head.content_digest(1), Head { value_type: ValueType::String, ..head }.content_digest(1));
+        assert_ne!(head.content_digest(1), RecordHead { value_type: ValueType::String, ..head }.content_digest(1));
         for at in [17, 28] {
             let mut unknown = bytes;
             unknown[at] = u8::MAX;

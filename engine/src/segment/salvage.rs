@@ -16,7 +16,7 @@ mod scan;
 pub(crate) use scan::Subject;
 
 use super::install::open_image;
-use super::record::{Content, Head, Kind, Pointer};
+use super::record::{Content, Kind, Pointer, RecordHead};
 use super::totals::Contribution;
 use super::{SegmentCut, Totals};
 use crate::env::Open;
@@ -165,8 +165,8 @@ impl<'p> SegmentSalvage<'p> {
                 absent.extend(other.is_live().then_some((key, other)));
                 continue;
             };
-            if (Head { previous: Pointer::NONE, ..record.head })
-                == (Head { previous: Pointer::NONE, ..own.record.head })
+            if (RecordHead { previous: Pointer::NONE, ..record.head })
+                == (RecordHead { previous: Pointer::NONE, ..own.record.head })
             {
                 if !own.record.has_value {
                     (own.record, own.file) = (record, number);
@@ -261,8 +261,9 @@ impl<'p> SegmentSalvage<'p> {
                 let fault = Fault::corrupt(&file.path, record.offset, what);
                 return Err(fault.with_advice("copy the directory to another disk first"));
             };
-            let Head { value_type, revision, expires_at_ms, .. } = record.head;
-            let head = Head::new(key.as_key(), &Content { value: Some(value), value_type, revision, expires_at_ms });
+            let RecordHead { value_type, revision, expires_at_ms, .. } = record.head;
+            let head =
+                RecordHead::new(key.as_key(), &Content { value: Some(value), value_type, revision, expires_at_ms });
             let start = buffer.len();
             buffer.resize(start + head.record_len as usize, 0);
             let pointer = head.write(&key.name, value, cut.file, cut.length + start as u64, &mut buffer[start..]);

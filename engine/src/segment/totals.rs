@@ -1,6 +1,6 @@
 //! A segment's totals: what its live records add up to, in all and per space (S3).
 
-use super::record::{Head, Kind};
+use super::record::{Kind, RecordHead};
 use crate::key::{KeyHash, Space};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -76,7 +76,7 @@ pub(super) struct Contribution {
 
 impl Contribution {
     #[inline]
-    pub(super) fn of(head: &Head, hash: KeyHash) -> Contribution {
+    pub(super) fn of(head: &RecordHead, hash: KeyHash) -> Contribution {
         match head.kind {
             Kind::Tombstone => Contribution::default(),
             Kind::Put => Contribution {

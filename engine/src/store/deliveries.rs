@@ -2,7 +2,7 @@
 //! a return has no effect unless the record still has the revision that was found.
 
 use super::Store;
-use crate::command::family::delivery::{DeliveryRecord, Slot};
+use crate::command::family::delivery::{DeliveryRecord, DeliverySlot};
 use crate::command::{Command, DeliveryCommand, Order, Range};
 use crate::error::Fault;
 use crate::key::Space;
@@ -13,7 +13,7 @@ use crate::segment::Kind;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpenDelivery {
     revision: Revision,
-    slot: Slot,
+    slot: DeliverySlot,
     /// The bytes of its record's value.
     pub len: u32,
 }
@@ -38,7 +38,7 @@ impl Store {
                     .map_err(|_| installed.damaged(pointer.offset(), "invalid delivery key"))?;
                 if record.head.kind == Kind::Put {
                     let (revision, len) = (record.head.revision, record.head.value_len);
-                    found.push(OpenDelivery { revision, slot: Slot(name), len });
+                    found.push(OpenDelivery { revision, slot: DeliverySlot(name), len });
                 }
             }
         }

@@ -14,7 +14,7 @@ use crate::command::{
 use crate::error::Fault;
 use crate::key::{Key, SegmentId, Space, ValueType};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Guard, Installed, Kind};
+use crate::segment::{Content, Installed, Kind, SegmentGuard};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::atomic::Ordering;
@@ -398,7 +398,7 @@ impl Store {
     }
 
     #[inline]
-    fn locked<'s>(&'s self, guards: SmallVec<[Guard<'s>; 1]>) -> Locked<'s> {
+    fn locked<'s>(&'s self, guards: SmallVec<[SegmentGuard<'s>; 1]>) -> Locked<'s> {
         Locked { guards, store: self, checked: RefCell::default() }
     }
 

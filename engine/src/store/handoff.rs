@@ -9,7 +9,7 @@ use crate::command::Stored;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Guard, Kind, PREFETCH_MAX, Place, Reading, Record, Segment};
+use crate::segment::{Content, Kind, PREFETCH_MAX, Place, Reading, Record, Segment, SegmentGuard};
 use std::ops::Range;
 
 /// A version of a key.
@@ -161,7 +161,7 @@ pub struct HandoffReceiver<'s> {
 }
 
 impl HandoffReceiver<'_> {
-    fn lock(&self, segment: SegmentId) -> Result<Guard<'_>, Fault> {
+    fn lock(&self, segment: SegmentId) -> Result<SegmentGuard<'_>, Fault> {
         let mut guard = self.segments[segment.index()].lock(self.place)?;
         // W3: the receiver compares the revisions in the file.
         guard.write_back_where(|_, _| true)?;

@@ -7,7 +7,7 @@ use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_large
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::{Guard, Pointer, Reading, SegmentCut, SegmentFile, Totals};
+use crate::segment::{Pointer, Reading, SegmentCut, SegmentFile, SegmentGuard, Totals};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cmp::Ordering;
@@ -25,7 +25,7 @@ const SORTED_PER_LOCK: usize = 512;
 
 impl Store {
     /// Locks a segment once all its keys are sorted. Commands can execute between the steps of sorting.
-    pub(super) fn lock_sorted(&self, segment: usize) -> Result<Guard<'_>, Fault> {
+    pub(super) fn lock_sorted(&self, segment: usize) -> Result<SegmentGuard<'_>, Fault> {
         loop {
             let mut guard = self.lock_segment(segment)?;
             if guard.installed_mut().sort_some(SORTED_PER_LOCK)? {
@@ -47,19 +47,19 @@ struct Lane {
 
 /// A segment's next key. The greatest head is the one to visit first.
 #[derive(PartialEq, Eq)]
-struct Head<'a> {
+struct NextKey<'a> {
     key: &'a [u8],
     segment: usize,
     order: Order,
 }
 
-impl Ord for Head<'_> {
+impl Ord for NextKey<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         self.order.compare(other.key, self.key).then(other.segment.cmp(&self.segment))
     }
 }
 
-impl PartialOrd for Head<'_> {
+impl PartialOrd for NextKey<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -76,18 +76,18 @@ pub(super) fn merge(
     visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
 ) -> Result<(), Fault> {
     let mut lanes: Vec<Lane> = Vec::with_capacity(files.len());
-    let mut heads: BinaryHeap<Head<'_>> = BinaryHeap::with_capacity(files.len());
+    let mut heads: BinaryHeap<NextKey<'_>> = BinaryHeap::with_capacity(files.len());
     for (segment, (file, _)) in files.iter().enumerate() {
         let mut lane = Lane { pointers: VecDeque::new(), chunk: FIRST_CHUNK, is_exhausted: file.is_none() };
         if let Some(file) = file {
             lane.fill(segment, chunk, range.clone())?;
             if let Some(&pointer) = lane.pointers.front() {
-                heads.push(Head { key: file.follow(pointer)?.key.name, segment, order });
+                heads.push(NextKey { key: file.follow(pointer)?.key.name, segment, order });
             }
         }
         lanes.push(lane);
     }
-    while let Some(Head { key, segment, .. }) = heads.pop() {
+    while let Some(NextKey { key, segment, .. }) = heads.pop() {
         let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
         let (Some(file), Some(pointer)) = (file, lane.pointers.pop_front()) else { continue };
         if let Some(record) = file.version_at(file.follow(pointer)?, *length)? {
@@ -101,7 +101,7 @@ pub(super) fn merge(
             lane.fill(segment, chunk, range.after(Bytes::copy_from_slice(key), order))?;
         }
         if let Some(&pointer) = lane.pointers.front() {
-            heads.push(Head { key: file.follow(pointer)?.key.name, segment, order });
+            heads.push(NextKey { key: file.follow(pointer)?.key.name, segment, order });
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use crate::command::{EvaluationSettings, MAX_KEY_LEN, Order, Range};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
-use crate::segment::{Guard, Kind};
+use crate::segment::{Kind, SegmentGuard};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const KEYS_PER_STEP: usize = MAX_SCANNED_BYTES / MAX_KEY_LEN;
 
 /// Locked segments. They are locked in ascending order to prevent deadlock.
 pub(super) struct Locked<'s> {
-    pub(super) guards: SmallVec<[Guard<'s>; 1]>,
+    pub(super) guards: SmallVec<[SegmentGuard<'s>; 1]>,
     pub(super) store: &'s Store,
     /// The segment and offset of each long value already verified.
     pub(super) checked: RefCell<BTreeSet<(SegmentId, u64)>>,
@@ -39,22 +39,22 @@ impl<'s> Locked<'s> {
         if matches!(&self.guards[..], [only] if only.id() == id) {
             return 0;
         }
-        match self.guards.binary_search_by_key(&id, Guard::id) {
+        match self.guards.binary_search_by_key(&id, SegmentGuard::id) {
             Ok(position) => position,
             Err(_) => panic!("a command touches segment {id}, which is not in its footprint"),
         }
     }
 
-    pub(super) fn guard(&self, hash: KeyHash) -> &Guard<'s> {
+    pub(super) fn guard(&self, hash: KeyHash) -> &SegmentGuard<'s> {
         &self.guards[self.position(hash.segment(self.store.place.segments))]
     }
 
-    pub(super) fn guard_mut(&mut self, hash: KeyHash) -> &mut Guard<'s> {
+    pub(super) fn guard_mut(&mut self, hash: KeyHash) -> &mut SegmentGuard<'s> {
         let position = self.position(hash.segment(self.store.place.segments));
         &mut self.guards[position]
     }
 
-    fn all(&self) -> &[Guard<'s>] {
+    fn all(&self) -> &[SegmentGuard<'s>] {
         assert_eq!(
             self.guards.len(),
             usize::from(self.store.place.segments),
@@ -88,7 +88,7 @@ impl View for Locked<'_> {
     /// A node in a segment that is not locked counts as missing. The command must then run again without these locks.
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
         let id = self.hash(key).segment(self.store.place.segments);
-        if self.guards.binary_search_by_key(&id, Guard::id).is_err() {
+        if self.guards.binary_search_by_key(&id, SegmentGuard::id).is_err() {
             return Err(Fault::Missing(vec![key.to_buf()]));
         }
         self.stored(key).map(|stored| stored.into_iter().for_each(visit))

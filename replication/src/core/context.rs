@@ -8,13 +8,13 @@ use crate::core::options::NodeOptions;
 use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::{PeerMessage, WalLatency};
 use crate::core::peers::users::UsersFingerprint;
-use crate::core::peers::{Peers, Session};
+use crate::core::peers::{Peers, SessionInfo};
 use crate::paxos::{Configuration, ReplicaId};
 use crate::types::alarm::AlarmSet;
 use crate::types::header::BatchId;
 use bytes::Bytes;
 use output::{Channel, Output, PendingReply};
-use request_clock::RequestClock;
+use request_clock::RequestTicks;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::Clock;
@@ -34,7 +34,7 @@ pub(crate) struct Context {
     pub(crate) engine: Arc<Engine>,
     /// Ticks since startup.
     pub(crate) now: u64,
-    pub(crate) request_clock: RequestClock,
+    pub(crate) request_clock: RequestTicks,
     pub(crate) peers: Peers,
     outputs: Vec<Output>,
     /// Something changed, so another cycle may find work.
@@ -51,7 +51,7 @@ impl Context {
             options,
             engine,
             now: 0,
-            request_clock: RequestClock::default(),
+            request_clock: RequestTicks::default(),
             peers: Peers::default(),
             outputs: Vec::new(),
             needs_cycle: true,
@@ -135,7 +135,7 @@ impl Context {
 
     /// Like `send`, on a given channel.
     pub(crate) fn send_on(&mut self, channel: Channel, peer: ReplicaId, message: &PeerMessage) {
-        if let Some(&Session { number: session, version, .. }) = self.peers.session(peer) {
+        if let Some(&SessionInfo { number: session, version, .. }) = self.peers.session(peer) {
             let (head, body) = message.encode(version);
             self.emit(Output::Send { peer, session, channel, head, body });
         }

@@ -21,7 +21,7 @@ use crate::batch::{BatchEncoder, LocalCommand, Refusal};
 use crate::core::context::Context;
 use crate::core::context::output::Output;
 use crate::core::peers::message::PeerMessage;
-use crate::core::peers::{Peers, Session};
+use crate::core::peers::{Peers, SessionInfo};
 use crate::paxos::{
     Ballot, CheckpointMetadata, Configuration, Event, Leadership, Protocol, ReadId, ReplicaId, Request, Start,
 };
@@ -200,7 +200,7 @@ impl Ordering {
         self.queue.clear();
         // Ballots of different configurations cannot be compared.
         self.proposed_in = Ballot::NONE;
-        for (peer, Session { number: session, incarnation, .. }) in cx.peers.sessions() {
+        for (peer, SessionInfo { number: session, incarnation, .. }) in cx.peers.sessions() {
             self.paxos.handle(Event::Connected { peer, session, incarnation });
         }
         cx.wake();

@@ -24,7 +24,7 @@ use users::UsersFingerprint;
 
 /// An open session with a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Session {
+pub(crate) struct SessionInfo {
     /// The tick at which it was opened.
     pub(crate) since: u64,
     /// When it was opened, according to [`Clock::elapsed`](skink_engine::env::Clock::elapsed).
@@ -39,7 +39,7 @@ pub(crate) struct Session {
 /// The peers of a node.
 #[derive(Default)]
 pub(crate) struct Peers {
-    sessions: BTreeMap<ReplicaId, Session>,
+    sessions: BTreeMap<ReplicaId, SessionInfo>,
     links: BTreeMap<ReplicaId, Link>,
     /// Peers that are in a later configuration, with its id.
     ahead: BTreeMap<ReplicaId, u32>,
@@ -56,7 +56,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn open(&mut self, peer: ReplicaId, session: Session) {
+    pub(crate) fn open(&mut self, peer: ReplicaId, session: SessionInfo) {
         self.sessions.insert(peer, session);
         self.links.remove(&peer);
         self.alarms.on_connect(peer);
@@ -95,7 +95,7 @@ impl Peers {
         self.ahead.remove(&peer);
     }
 
-    pub(crate) fn session(&self, peer: ReplicaId) -> Option<&Session> {
+    pub(crate) fn session(&self, peer: ReplicaId) -> Option<&SessionInfo> {
         self.sessions.get(&peer)
     }
 
@@ -114,7 +114,7 @@ impl Peers {
         self.session(peer).is_some_and(|open| open.number == session)
     }
 
-    pub(crate) fn sessions(&self) -> impl Iterator<Item = (ReplicaId, Session)> {
+    pub(crate) fn sessions(&self) -> impl Iterator<Item = (ReplicaId, SessionInfo)> {
         self.sessions.iter().map(|(peer, session)| (*peer, *session))
     }
 

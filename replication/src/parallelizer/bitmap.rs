@@ -60,7 +60,7 @@ impl Bitmap {
 
 /// A pending batch.
 #[derive(Debug)]
-struct Entry {
+struct PendingBatch {
     batch: BatchNumber,
     count: u32,
     bitmap: Arc<Bitmap>,
@@ -86,7 +86,7 @@ pub struct BitmapParallelizer {
     last: LastAdmitted,
     bits: u32,
     workers: Vec<Worker>,
-    entries: Vec<Option<Entry>>,
+    entries: Vec<Option<PendingBatch>>,
     free: Vec<u32>,
     outstanding: usize,
 }
@@ -134,7 +134,8 @@ impl BitmapParallelizer {
             worker.load += count;
         }
         self.outstanding += count;
-        self.entries[place as usize] = Some(Entry { batch, count: count as u32, bitmap, involved, has_begun: false });
+        self.entries[place as usize] =
+            Some(PendingBatch { batch, count: count as u32, bitmap, involved, has_begun: false });
     }
 }
 
@@ -180,11 +181,11 @@ impl Parallelizer for BitmapParallelizer {
     fn memory_bytes(&self) -> usize {
         let words = |bitmap: &Bitmap| size_of_val(&*bitmap.words);
         let worker = |worker: &Worker| words(&worker.map) + worker.sequence.capacity() * size_of::<u32>();
-        let entry = |entry: &Entry| words(&entry.bitmap) + entry.involved.capacity() * size_of::<u32>();
+        let entry = |entry: &PendingBatch| words(&entry.bitmap) + entry.involved.capacity() * size_of::<u32>();
         self.workers.iter().map(worker).sum::<usize>()
             + self.entries.iter().flatten().map(entry).sum::<usize>()
             + self.workers.capacity() * size_of::<Worker>()
-            + self.entries.capacity() * size_of::<Option<Entry>>()
+            + self.entries.capacity() * size_of::<Option<PendingBatch>>()
             + self.free.capacity() * size_of::<u32>()
     }
 

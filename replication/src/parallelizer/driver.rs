@@ -9,7 +9,7 @@
 //! that no worker is changing. Slices are short, so workers lose little by idling at the end of one.
 
 use crate::batch::LocalCommand;
-use crate::parallelizer::pool::{Done, Options, Pool, TimeSlices, Work};
+use crate::parallelizer::pool::{Done, Options, OwnedWork, Pool, TimeSlices};
 use crate::parallelizer::work::{Consecutive, Executor};
 use skink_engine::command::Context;
 use skink_engine::command::{Command, CommandError, Corruption, Reply};
@@ -29,7 +29,7 @@ pub trait ParallelExecutor: Send {
     }
 
     /// Submits the next batch of the replicated log.
-    fn submit(&mut self, work: Work);
+    fn submit(&mut self, work: OwnedWork);
 
     /// Waits until all submitted batches are executed or the remainder is blocked on disk space; in that case, returns
     /// the reason. Appends finished batches to `done`, in order.
@@ -128,7 +128,7 @@ impl ParallelExecutor for Workers {
         self.pool.breadth()
     }
 
-    fn submit(&mut self, work: Work) {
+    fn submit(&mut self, work: OwnedWork) {
         let Workers { pool, engine, .. } = self;
         pool.submit(work, |key| engine.store().hash(key));
     }
@@ -158,7 +158,7 @@ impl ParallelExecutor for Workers {
 /// A single-threaded model of a worker pool, for the simulator.
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated {
-    use super::{Done, ParallelExecutor, Work};
+    use super::{Done, OwnedWork, ParallelExecutor};
     use crate::parallelizer::work::Executor;
     use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
     use skink_engine::command::Reply;
@@ -166,8 +166,8 @@ pub mod simulated {
     use skink_engine::key::{Key, KeyHash};
     use std::collections::VecDeque;
 
-    struct Slot {
-        work: Work,
+    struct SimulatedBatch {
+        work: OwnedWork,
         indexes: Vec<u16>,
         replies: Vec<Option<Reply>>,
     }
@@ -180,7 +180,7 @@ pub mod simulated {
         workers: usize,
         random: u64,
         submitted: u64,
-        slots: VecDeque<Slot>,
+        slots: VecDeque<SimulatedBatch>,
         /// Each worker's current unit and the number of its commands already executed.
         busy: Vec<Option<(Unit, usize)>>,
     }
@@ -210,7 +210,7 @@ pub mod simulated {
             (self.random % bound as u64) as usize
         }
 
-        fn number(work: &Work) -> BatchNumber {
+        fn number(work: &OwnedWork) -> BatchNumber {
             BatchNumber::new(work.instance.get())
         }
 
@@ -226,7 +226,7 @@ pub mod simulated {
                 return Ok(true);
             };
             let slot = self.slots.iter_mut().find(|slot| Self::number(&slot.work) == unit.batch());
-            let Some(Slot { work, indexes, replies }) = slot else {
+            let Some(SimulatedBatch { work, indexes, replies }) = slot else {
                 panic!("E1: a batch is retained until its commands are complete")
             };
             if replies[number].is_some() {
@@ -247,7 +247,7 @@ pub mod simulated {
             self.workers
         }
 
-        fn submit(&mut self, work: Work) {
+        fn submit(&mut self, work: OwnedWork) {
             let commands = work.commands.iter().map(|local| &local.command);
             let footprints = Footprints::of(commands, &self.hash);
             self.submitted += 1;
@@ -260,7 +260,7 @@ pub mod simulated {
             });
             let indexes = indexes.collect();
             let replies = vec![None; work.commands.len()];
-            self.slots.push_back(Slot { work, indexes, replies });
+            self.slots.push_back(SimulatedBatch { work, indexes, replies });
         }
 
         fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {

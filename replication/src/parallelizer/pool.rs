@@ -61,7 +61,7 @@ impl Default for Options {
 
 /// A batch to execute.
 #[derive(Debug)]
-pub struct Work {
+pub struct OwnedWork {
     /// The batch's position in the replicated log.
     pub instance: Instance,
     /// The batch's time in milliseconds since 1970, monotonic across instances.
@@ -84,8 +84,8 @@ pub struct Done {
 
 /// A batch that has been handed to the workers.
 #[derive(Debug)]
-struct Batch {
-    work: Work,
+struct SharedBatch {
+    work: OwnedWork,
     /// Each command's revision index, if the batch has local reads, which have no revision of their own.
     indexes: Option<Vec<u16>>,
     /// One slot per command; a command with a reply has been executed.
@@ -93,14 +93,14 @@ struct Batch {
     room: ReplyBudget,
 }
 
-impl Batch {
+impl SharedBatch {
     /// Creates a batch whose first commands have already been executed, with the replies in `executed`.
-    fn new(work: Work, executed: Vec<Reply>) -> Batch {
+    fn new(work: OwnedWork, executed: Vec<Reply>) -> SharedBatch {
         let room = ReplyBudget::new(work.is_awaited, &executed);
         let mut replies: Vec<OnceLock<Reply>> = executed.into_iter().map(OnceLock::from).collect();
         replies.resize_with(work.commands.len(), OnceLock::new);
         let indexes = work.commands.iter().any(|local| !local.is_ordered).then(|| revision_indexes(&work.commands));
-        Batch { room, work, indexes, replies }
+        SharedBatch { room, work, indexes, replies }
     }
 
     /// Executes those of these consecutive commands that have not been executed yet.
@@ -278,15 +278,15 @@ impl Pool {
     ///
     /// # Panics
     /// If the batch's instance is not after the previous batch's.
-    pub fn submit(&mut self, work: Work, hash: impl Fn(Key<'_>) -> KeyHash) {
+    pub fn submit(&mut self, work: OwnedWork, hash: impl Fn(Key<'_>) -> KeyHash) {
         if self.in_work_queue > 0 || self.has_failed || self.is_worth_workers() {
-            return self.hand_over(Batch::new(work, Vec::new()), hash);
+            return self.hand_over(SharedBatch::new(work, Vec::new()), hash);
         }
         let mut replies = Vec::new();
         match self.execute(&work, &mut replies) {
             Ok(()) => self.executed.push_back(Done { instance: work.instance, replies }),
             // Let the workers retry the rest; they stall if the fault persists.
-            Err(fault) if fault.is_transient() => self.hand_over(Batch::new(work, replies), hash),
+            Err(fault) if fault.is_transient() => self.hand_over(SharedBatch::new(work, replies), hash),
             Err(fault) => {
                 self.has_failed = true;
                 self.work_queue.fail(fault);
@@ -294,7 +294,7 @@ impl Pool {
         }
     }
 
-    fn hand_over(&mut self, batch: Batch, hash: impl Fn(Key<'_>) -> KeyHash) {
+    fn hand_over(&mut self, batch: SharedBatch, hash: impl Fn(Key<'_>) -> KeyHash) {
         self.footprints.clear();
         batch.work.commands.iter().for_each(|local| self.footprints.push(&local.command, &hash));
         if let Some(finder) = &mut self.finder {
@@ -313,8 +313,8 @@ impl Pool {
     }
 
     /// Executes a batch inline.
-    fn execute(&mut self, work: &Work, replies: &mut Vec<Reply>) -> Result<(), Fault> {
-        let Work { instance, time_ms, commands, is_awaited } = work;
+    fn execute(&mut self, work: &OwnedWork, replies: &mut Vec<Reply>) -> Result<(), Fault> {
+        let OwnedWork { instance, time_ms, commands, is_awaited } = work;
         let view = work::Work { instance: *instance, time_ms: *time_ms, commands };
         let is_sample = self.inline_batches.is_multiple_of(SAMPLE_INTERVAL);
         self.inline_batches += 1;

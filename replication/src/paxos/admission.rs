@@ -29,7 +29,7 @@ pub(super) struct AdmissionState<'s> {
 
 /// Whether a message may be passed to OmniPaxos.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum MessageVerdict {
     /// Deliver the message to OmniPaxos now.
     HandOver,
     /// Hold it until a checkpoint at or above this instance is installed (rule 4).
@@ -61,12 +61,12 @@ impl AdmissionState<'_> {
         self.configuration.instance(self.state.len())
     }
 
-    pub(super) fn judge(&self, message: &Message) -> Verdict {
+    pub(super) fn judge(&self, message: &Message) -> MessageVerdict {
         if let Some(at_least) = self.lacks(message) {
-            return Verdict::NeedsCheckpoint(at_least);
+            return MessageVerdict::NeedsCheckpoint(at_least);
         }
         let missing = self.missing(message);
-        if missing.is_empty() { Verdict::HandOver } else { Verdict::NeedsPayloads(missing) }
+        if missing.is_empty() { MessageVerdict::HandOver } else { MessageVerdict::NeedsPayloads(missing) }
     }
 
     /// Returns the minimum instance of a checkpoint that must be installed before this message, if any.

@@ -88,14 +88,14 @@ impl Entry {
 
 /// A log position as OmniPaxos sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Slot {
+pub(super) enum LogItem {
     /// An entry.
     Entry(Entry),
     /// Stands for all positions below this length, which are not available as entries.
     Gap(usize),
 }
 
-impl ObjectEntry for Slot {
+impl ObjectEntry for LogItem {
     type Snapshot = NoSnapshot;
 }
 

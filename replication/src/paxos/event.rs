@@ -116,7 +116,7 @@ pub enum Event {
 
 /// The reason a proposal or a batch of reads was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum PaxosRefusal {
     /// This replica is not the leader. Holds the leader, if known.
     NotLeader(Option<ReplicaId>),
     /// The payload is not in the WAL.
@@ -279,7 +279,7 @@ pub enum Effect {
         /// The batch.
         id: BatchId,
         /// The reason.
-        refusal: Refusal,
+        refusal: PaxosRefusal,
     },
     /// The reads may be answered once all writes to their keys up to this instance have been executed.
     ReadIndex {

@@ -6,7 +6,7 @@
 
 use super::configuration::{Ballot, ReplicaId};
 use super::message::Message;
-use super::sessions::{Session, SessionNumber};
+use super::sessions::{PaxosSession, SessionNumber};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub(super) struct HighWaterMarks {
 
 impl HighWaterMarks {
     /// Records a peer's message. Returns `false`, once per regression, if it reports less than in earlier sessions.
-    pub(super) fn holds(&mut self, peer: ReplicaId, session: &Session, message: &Message) -> bool {
+    pub(super) fn holds(&mut self, peer: ReplicaId, session: &PaxosSession, message: &Message) -> bool {
         let (promise, log) = match message {
             Message::PrepareRequest { ballot } | Message::NotAccepted { ballot } => (*ballot, None),
             Message::Promise { ballot, accepted_round, accepted, .. } => (*ballot, Some((*accepted_round, *accepted))),

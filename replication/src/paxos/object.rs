@@ -1,7 +1,7 @@
 //! Construction of the OmniPaxos instance (the "object"), and conversion to and from its message types.
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
-use super::entry::{Entry, Slot};
+use super::entry::{Entry, LogItem};
 use super::message::{Message, Sequence, Sign, Sync};
 use super::storage::{LogHandle, stop_sign_from_object, stop_sign_to_object};
 use omnipaxos::messages::Message as ObjectMessage;
@@ -13,7 +13,7 @@ use omnipaxos::messages::sequence_paxos::{
 use omnipaxos::util::{LogSync, SequenceNumber};
 use omnipaxos::{ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig};
 
-pub(super) type Object = OmniPaxos<Slot, LogHandle>;
+pub(super) type Object = OmniPaxos<LogItem, LogHandle>;
 
 /// Initial capacity of OmniPaxos's outgoing message buffer (rule 10).
 const BUFFER: usize = 1024;
@@ -59,21 +59,21 @@ fn sequence_number(sequence: Sequence) -> SequenceNumber {
     SequenceNumber { session: sequence.sync, counter: sequence.number }
 }
 
-fn entries(slots: Vec<Slot>) -> Vec<Entry> {
+fn entries(slots: Vec<LogItem>) -> Vec<Entry> {
     let entry = |slot| match slot {
-        Slot::Entry(entry) => Some(entry),
-        Slot::Gap(_) => None,
+        LogItem::Entry(entry) => Some(entry),
+        LogItem::Gap(_) => None,
     };
     slots.into_iter().filter_map(entry).collect()
 }
 
-fn slots(entries: Vec<Entry>) -> Vec<Slot> {
-    entries.into_iter().map(Slot::Entry).collect()
+fn slots(entries: Vec<Entry>) -> Vec<LogItem> {
+    entries.into_iter().map(LogItem::Entry).collect()
 }
 
-fn sync_from_object(sync: LogSync<Slot>, configuration: &Configuration) -> Sync {
+fn sync_from_object(sync: LogSync<LogItem>, configuration: &Configuration) -> Sync {
     let gap_end = match sync.suffix.first() {
-        Some(Slot::Gap(len)) => Some(configuration.instance(*len)),
+        Some(LogItem::Gap(len)) => Some(configuration.instance(*len)),
         _ => None,
     };
     Sync {
@@ -84,10 +84,10 @@ fn sync_from_object(sync: LogSync<Slot>, configuration: &Configuration) -> Sync 
     }
 }
 
-fn sync_to_object(sync: Sync, configuration: &Configuration) -> Option<LogSync<Slot>> {
+fn sync_to_object(sync: Sync, configuration: &Configuration) -> Option<LogSync<LogItem>> {
     let mut suffix = slots(sync.entries);
     if let Some(end) = sync.gap_end {
-        suffix.insert(0, Slot::Gap(configuration.len_at(end)?));
+        suffix.insert(0, LogItem::Gap(configuration.len_at(end)?));
     }
     Some(LogSync {
         decided_snapshot: None,
@@ -100,7 +100,7 @@ fn sync_to_object(sync: Sync, configuration: &Configuration) -> Option<LogSync<S
 /// Converts an outgoing OmniPaxos message and returns it with its recipient. Returns `None` for forwarding and
 /// compaction messages, which this protocol never uses (rules 1 and 9).
 pub(super) fn from_object(
-    message: ObjectMessage<Slot>,
+    message: ObjectMessage<LogItem>,
     configuration: &Configuration,
 ) -> Option<(ReplicaId, Outgoing)> {
     let to = ReplicaId::from_pid(message.get_receiver())?;
@@ -164,7 +164,7 @@ pub(super) fn to_object(
     from: ReplicaId,
     own: ReplicaId,
     configuration: &Configuration,
-) -> Option<ObjectMessage<Slot>> {
+) -> Option<ObjectMessage<LogItem>> {
     let at = |instance| configuration.len_at(instance);
     let n = |ballot: Ballot| ballot.to_object(configuration);
     let msg = match message {
@@ -226,7 +226,7 @@ pub(super) fn sign_to_object(
     from: ReplicaId,
     own: ReplicaId,
     configuration: &Configuration,
-) -> ObjectMessage<Slot> {
+) -> ObjectMessage<LogItem> {
     let msg = match sign {
         Sign::Request { round } => HeartbeatMsg::Request(HeartbeatRequest { round }),
         Sign::Reply { round, ballot, leader, is_happy } => HeartbeatMsg::Reply(HeartbeatReply {

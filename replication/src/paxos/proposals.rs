@@ -5,8 +5,8 @@
 //! used.
 
 use super::configuration::ReplicaId;
-use super::entry::{Entry, Slot};
-use super::event::{Effect, Refusal};
+use super::entry::{Entry, LogItem};
+use super::event::{Effect, PaxosRefusal};
 use super::frame::StopSign;
 use super::object::Object;
 use super::protocol::Protocol;
@@ -20,7 +20,7 @@ impl Protocol {
     ///
     /// # Errors
     /// The reason for rejection. The batch was not appended.
-    pub fn try_propose(&mut self, header: Arc<Header>) -> Result<(), Refusal> {
+    pub fn try_propose(&mut self, header: Arc<Header>) -> Result<(), PaxosRefusal> {
         self.propose(Entry::Header(header))
     }
 
@@ -32,14 +32,14 @@ impl Protocol {
     }
 
     /// Appends an entry to the replicated log if this replica is the leader.
-    pub(super) fn propose(&mut self, entry: Entry) -> Result<(), Refusal> {
+    pub(super) fn propose(&mut self, entry: Entry) -> Result<(), PaxosRefusal> {
         if !self.role.leads || !self.role.accepts {
-            return Err(Refusal::NotLeader(self.leader()));
+            return Err(PaxosRefusal::NotLeader(self.leader()));
         }
         {
             let state = self.log.lock();
             if !state.is_complete(&entry) && self.options.rules.hold(Rule::ProposeOwn) {
-                return Err(Refusal::PayloadMissing);
+                return Err(PaxosRefusal::PayloadMissing);
             }
             let undecided = state.len() - state.decided();
             let bytes = state.undecided_bytes();
@@ -50,11 +50,11 @@ impl Protocol {
             let is_long = headers > 0 && headers + entry.max_encoded_len() > self.options.max_cycle_bytes;
             let is_busy = undecided >= self.options.max_undecided || is_full || is_long && entry.key_count() > 0;
             if is_busy && self.options.rules.hold(Rule::CapUndecided) {
-                return Err(Refusal::Busy);
+                return Err(PaxosRefusal::Busy);
             }
         }
         match &mut self.object {
-            Some(object) => object.append(Slot::Entry(entry)).map_err(|_| Refusal::Ending),
+            Some(object) => object.append(LogItem::Entry(entry)).map_err(|_| PaxosRefusal::Ending),
             None => self.append_standalone(entry),
         }
     }
@@ -75,12 +75,12 @@ impl Protocol {
     ///
     /// # Errors
     /// The reason for rejection.
-    pub fn try_reconfigure(&mut self, next: &StopSign) -> Result<(), Refusal> {
+    pub fn try_reconfigure(&mut self, next: &StopSign) -> Result<(), PaxosRefusal> {
         if !self.role.leads || !self.role.accepts {
-            return Err(Refusal::NotLeader(self.leader()));
+            return Err(PaxosRefusal::NotLeader(self.leader()));
         }
         if !self.configuration.can_end_with(next) {
-            return Err(Refusal::Ending);
+            return Err(PaxosRefusal::Ending);
         }
         if self.is_standalone() {
             return self.end_standalone(next);
@@ -88,6 +88,6 @@ impl Protocol {
         let next = stop_sign_to_object(next);
         let mut taken = false;
         self.with_object(|object: &mut Object| taken = object.reconfigure(next.next_config, next.metadata).is_ok());
-        if taken { Ok(()) } else { Err(Refusal::Ending) }
+        if taken { Ok(()) } else { Err(PaxosRefusal::Ending) }
     }
 }

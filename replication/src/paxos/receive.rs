@@ -1,6 +1,6 @@
 //! The inbound path from sessions to OmniPaxos: queues, the receive gate, and handling added on top of OmniPaxos.
 
-use super::admission::{AdmissionState, Fit, Role, Verdict};
+use super::admission::{AdmissionState, Fit, MessageVerdict, Role};
 use super::configuration::{Ballot, ReplicaId};
 use super::fetch::MAX_ASKED;
 use super::message::{Envelope, Heartbeat, Message, Request, Sign};
@@ -115,7 +115,7 @@ impl Protocol {
         let state = self.log.lock();
         let view = AdmissionState { role: self.role, state: &state, configuration: &self.configuration, rules };
         let session = self.sessions.get_mut(peer)?;
-        let is_free = |message: &Message| view.judge(message) == Verdict::HandOver;
+        let is_free = |message: &Message| view.judge(message) == MessageVerdict::HandOver;
         if !rules.hold(Rule::WaitInOrder)
             && let Some(at) = session.inbound.iter().position(is_free)
         {
@@ -144,7 +144,7 @@ impl Protocol {
             configuration: &self.configuration,
             rules: self.options.rules,
         };
-        matches!(view.judge(front), Verdict::NeedsCheckpoint(_))
+        matches!(view.judge(front), MessageVerdict::NeedsCheckpoint(_))
     }
 
     fn hand_over(&mut self, peer: ReplicaId, message: Message) {
@@ -294,9 +294,11 @@ impl Protocol {
             for peer in self.sessions.peers() {
                 let Some(front) = self.sessions.get(peer).and_then(|session| session.inbound.front()) else { continue };
                 match view.judge(front) {
-                    Verdict::HandOver => {}
-                    Verdict::NeedsCheckpoint(at_least) => needs.push((Request::Checkpoint { at_least }, Some(peer))),
-                    Verdict::NeedsPayloads(missing) => needs.extend(
+                    MessageVerdict::HandOver => {}
+                    MessageVerdict::NeedsCheckpoint(at_least) => {
+                        needs.push((Request::Checkpoint { at_least }, Some(peer)))
+                    }
+                    MessageVerdict::NeedsPayloads(missing) => needs.extend(
                         missing.into_iter().map(|(id, instance)| (Request::Payload { id, instance }, Some(peer))),
                     ),
                 }

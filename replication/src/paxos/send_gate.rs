@@ -9,7 +9,7 @@
 use super::durability::{CycleNumber, CycleState};
 use super::message::Message;
 use super::rules::{Rule, Rules};
-use super::sessions::Session;
+use super::sessions::PaxosSession;
 use skink_engine::position::Instance;
 
 /// When an AcceptDecide or a Decide may be sent.
@@ -36,7 +36,7 @@ pub(super) struct Durable<'f> {
     pub(super) end: Instance,
 }
 
-impl Session {
+impl PaxosSession {
     /// Records an outbound Promise and returns `false` if this session already carried one for the ballot (rule 8). A
     /// duplicate would make the leader send a second sync, which would rewrite entries accepted after the first.
     pub(super) fn is_new_promise(&mut self, message: &Message, rules: Rules) -> bool {

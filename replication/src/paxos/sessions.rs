@@ -27,7 +27,7 @@ impl SessionNumber {
 
 /// An open session with a peer.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct PaxosSession {
     pub(super) number: SessionNumber,
     /// The peer's incarnation.
     pub(super) incarnation: u64,
@@ -47,9 +47,9 @@ pub(super) struct Session {
     pub(super) is_ending: bool,
 }
 
-impl Session {
-    fn new(number: SessionNumber, incarnation: u64) -> Session {
-        Session {
+impl PaxosSession {
+    fn new(number: SessionNumber, incarnation: u64) -> PaxosSession {
+        PaxosSession {
             number,
             incarnation,
             promised: None,
@@ -81,15 +81,15 @@ impl Session {
 
     /// Drops the queues and accepts no more messages.
     pub(super) fn end(&mut self) {
-        let Session { number, incarnation, .. } = *self;
-        *self = Session { is_ending: true, ..Session::new(number, incarnation) };
+        let PaxosSession { number, incarnation, .. } = *self;
+        *self = PaxosSession { is_ending: true, ..PaxosSession::new(number, incarnation) };
     }
 }
 
 /// The open sessions.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    open: BTreeMap<ReplicaId, Session>,
+    open: BTreeMap<ReplicaId, PaxosSession>,
 }
 
 impl Sessions {
@@ -98,7 +98,7 @@ impl Sessions {
         if self.open.get(&peer).is_some_and(|session| session.number >= number) {
             return false;
         }
-        self.open.insert(peer, Session::new(number, incarnation));
+        self.open.insert(peer, PaxosSession::new(number, incarnation));
         true
     }
 
@@ -110,12 +110,12 @@ impl Sessions {
     }
 
     /// Returns the active session with a peer.
-    pub(super) fn get_mut(&mut self, peer: ReplicaId) -> Option<&mut Session> {
+    pub(super) fn get_mut(&mut self, peer: ReplicaId) -> Option<&mut PaxosSession> {
         self.open.get_mut(&peer).filter(|session| !session.is_ending)
     }
 
     /// Returns the active session with a peer.
-    pub(super) fn get(&self, peer: ReplicaId) -> Option<&Session> {
+    pub(super) fn get(&self, peer: ReplicaId) -> Option<&PaxosSession> {
         self.open.get(&peer).filter(|session| !session.is_ending)
     }
 

@@ -3,7 +3,7 @@
 
 use super::admission::Role;
 use super::entry::Entry;
-use super::event::Refusal;
+use super::event::PaxosRefusal;
 use super::frame::StopSign;
 use super::protocol::Protocol;
 use skink_engine::position::Instance;
@@ -46,20 +46,20 @@ impl Protocol {
     }
 
     /// Appends an entry to the log.
-    pub(super) fn append_standalone(&mut self, entry: Entry) -> Result<(), Refusal> {
+    pub(super) fn append_standalone(&mut self, entry: Entry) -> Result<(), PaxosRefusal> {
         let mut state = self.log.lock();
         if state.stop_sign().is_some() {
-            return Err(Refusal::Ending);
+            return Err(PaxosRefusal::Ending);
         }
         state.append(vec![entry]);
         Ok(())
     }
 
     /// Appends the stop sign to the log.
-    pub(super) fn end_standalone(&mut self, next: &StopSign) -> Result<(), Refusal> {
+    pub(super) fn end_standalone(&mut self, next: &StopSign) -> Result<(), PaxosRefusal> {
         let mut state = self.log.lock();
         if state.stop_sign().is_some() {
-            return Err(Refusal::Ending);
+            return Err(PaxosRefusal::Ending);
         }
         state.set_stop_sign(Some(next.clone()));
         Ok(())

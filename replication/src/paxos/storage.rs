@@ -1,7 +1,7 @@
 //! The OmniPaxos storage backend: the in-memory Paxos state with a virtual prefix (rule 1).
 
 use super::configuration::{Ballot, Configuration, ReplicaId};
-use super::entry::{Entry, Slot};
+use super::entry::{Entry, LogItem};
 use super::frame::StopSign;
 use super::rules::Rule;
 use super::state::LogState;
@@ -31,10 +31,10 @@ impl LogHandle {
 }
 
 /// Unwraps entries for acceptance. The receive gate has already held back any gaps (rule 4).
-fn accepted(slots: Vec<Slot>) -> Vec<Entry> {
+fn accepted(slots: Vec<LogItem>) -> Vec<Entry> {
     let entry = |slot| match slot {
-        Slot::Entry(entry) => entry,
-        Slot::Gap(len) => panic!("cannot accept a gap up to {len} as an entry"),
+        LogItem::Entry(entry) => entry,
+        LogItem::Gap(len) => panic!("cannot accept a gap up to {len} as an entry"),
     };
     slots.into_iter().map(entry).collect()
 }
@@ -78,8 +78,8 @@ pub(super) fn stop_sign_to_object(stop_sign: &StopSign) -> ObjectStopSign {
     ObjectStopSign::with(ClusterConfig { configuration_id, nodes, flexible_quorum: None }, Some(metadata))
 }
 
-impl Storage<Slot> for LogHandle {
-    fn write_atomically(&mut self, operations: Vec<StorageOp<Slot>>) -> StorageResult<()> {
+impl Storage<LogItem> for LogHandle {
+    fn write_atomically(&mut self, operations: Vec<StorageOp<LogItem>>) -> StorageResult<()> {
         for operation in operations {
             match operation {
                 StorageOp::AppendEntry(slot) => self.append_entry(slot)?,
@@ -97,16 +97,16 @@ impl Storage<Slot> for LogHandle {
         Ok(())
     }
 
-    fn append_entry(&mut self, slot: Slot) -> StorageResult<()> {
+    fn append_entry(&mut self, slot: LogItem) -> StorageResult<()> {
         self.append_entries(vec![slot])
     }
 
-    fn append_entries(&mut self, slots: Vec<Slot>) -> StorageResult<()> {
+    fn append_entries(&mut self, slots: Vec<LogItem>) -> StorageResult<()> {
         self.lock().append(accepted(slots));
         Ok(())
     }
 
-    fn append_on_prefix(&mut self, from: usize, slots: Vec<Slot>) -> StorageResult<()> {
+    fn append_on_prefix(&mut self, from: usize, slots: Vec<LogItem>) -> StorageResult<()> {
         let mut state = self.lock();
         // OmniPaxos counts an accepted stop sign in the prefix length, although it is not an entry.
         let from = from.min(state.entries_len());
@@ -139,23 +139,23 @@ impl Storage<Slot> for LogHandle {
         Ok((round != Ballot::NONE).then(|| round.to_object(&self.configuration)))
     }
 
-    fn get_entries(&self, from: usize, to: usize) -> StorageResult<Vec<Slot>> {
+    fn get_entries(&self, from: usize, to: usize) -> StorageResult<Vec<LogItem>> {
         let state = self.lock();
         if from < state.base() || to > state.entries_len() {
             return Ok(Vec::new());
         }
-        Ok(state.entries_from(from).take(to.saturating_sub(from)).cloned().map(Slot::Entry).collect())
+        Ok(state.entries_from(from).take(to.saturating_sub(from)).cloned().map(LogItem::Entry).collect())
     }
 
     fn get_log_len(&self) -> StorageResult<usize> {
         Ok(self.lock().entries_len())
     }
 
-    fn get_suffix(&self, from: usize) -> StorageResult<Vec<Slot>> {
+    fn get_suffix(&self, from: usize) -> StorageResult<Vec<LogItem>> {
         let state = self.lock();
         let start = sync_start(&state, from.max(state.base()), self.max_sync_bytes);
-        let gap = (from < start && state.rules().hold(Rule::MarkGap)).then_some(Slot::Gap(start));
-        Ok(gap.into_iter().chain(state.entries_from(start).cloned().map(Slot::Entry)).collect())
+        let gap = (from < start && state.rules().hold(Rule::MarkGap)).then_some(LogItem::Gap(start));
+        Ok(gap.into_iter().chain(state.entries_from(start).cloned().map(LogItem::Entry)).collect())
     }
 
     fn get_promise(&self) -> StorageResult<Option<ObjectBallot>> {

@@ -10,8 +10,8 @@
 //! while this replica is behind; a replica that keeps up pays nothing for the table.
 //!
 //! Two batches *conflict* on a key that both access, unless both only
-//! [overwrite](crate::types::header::Touch::Overwrite) it. A second link therefore leads to the last batch that does
-//! more than overwrite the key. If that batch is executed, so are all earlier ones on the key, whereas an executed
+//! [overwrite](crate::types::header::AccessKind::Overwrite) it. A second link therefore leads to the last batch that
+//! does more than overwrite the key. If that batch is executed, so are all earlier ones on the key, whereas an executed
 //! overwrite implies nothing about other overwrites.
 //!
 //! The first requests should not have to wait until all keys are indexed. The keys in a header are sorted, so batches
@@ -24,7 +24,7 @@ use crate::batch::progress::Progress;
 use crate::core::context::output::{ReadKey, ReadSet};
 use crate::core::execution::partial_batch::{LocalReads, PartialBatch, PartialBatches};
 use crate::paxos::Delivered;
-use entry::{AccessSet, Among, Link, LogEntry};
+use entry::{AccessLink, AccessSet, Among, LogEntry};
 use hashbrown::HashMap;
 use rustc_hash::FxHashMap;
 use skink_engine::position::Instance;
@@ -76,7 +76,7 @@ pub(crate) struct DependencyLog {
     /// Delivery progress after the last entered batch; `None` if the dependency log is not in use.
     ahead: Option<Progress>,
     /// For each key digest, the last batches that access it, as offsets from `base`.
-    accessors: HashMap<u32, Link, BuildHasherDefault<DigestHasher>>,
+    accessors: HashMap<u32, AccessLink, BuildHasherDefault<DigestHasher>>,
     base: u64,
     /// The last instance that is indexed in the table.
     indexed: Instance,
@@ -180,7 +180,7 @@ impl DependencyLog {
             }
             let instance = self.indexed.next();
             if let AccessSet::Keys(_) = self.batches[at].touches {
-                let links: Box<[Cell<Link>]> = vec![Cell::default(); self.batches[at].key_count()].into();
+                let links: Box<[Cell<AccessLink>]> = vec![Cell::default(); self.batches[at].key_count()].into();
                 self.ensure_capacity(links.len(), executed);
                 keys = keys.saturating_sub(links.len());
                 self.searched.set(self.searched.get().saturating_sub(SEARCHES_PER_KEY * links.len()));
@@ -190,8 +190,8 @@ impl DependencyLog {
                 for (number, link) in links.iter().enumerate() {
                     let Some(digest) = self.batches[at].key(number) else { continue };
                     let last = self.accessors.entry(digest).or_default();
-                    link.set(Link { all: back(last.all), ordered: back(last.ordered) });
-                    *last = Link { all: own, ordered: if number < overwritten { last.ordered } else { own } };
+                    link.set(AccessLink { all: back(last.all), ordered: back(last.ordered) });
+                    *last = AccessLink { all: own, ordered: if number < overwritten { last.ordered } else { own } };
                 }
                 self.batches[at].touches = AccessSet::Keys(links);
             }
@@ -343,7 +343,7 @@ impl DependencyLog {
         let link =
             self.get(instance).and_then(|log_entry| log_entry.links().get(log_entry.number(digest, Among::All)?));
         if let (Some(link), Ok(all)) = (link, u32::try_from(before.map_or(0, |before| instance.get() - before.get()))) {
-            link.set(Link { all, ..link.get() });
+            link.set(AccessLink { all, ..link.get() });
         }
     }
 

@@ -89,7 +89,7 @@ impl fmt::Display for Loss {
 }
 
 /// A batch to replay.
-struct Batch {
+struct ReplayBatch {
     instance: Instance,
     time_ms: u64,
     header: Arc<Header>,
@@ -100,7 +100,7 @@ struct Batch {
 /// before anything is copied.
 pub(super) struct Survivor {
     files: LogFiles,
-    batches: Vec<Batch>,
+    batches: Vec<ReplayBatch>,
     /// The execution progress after the batches.
     progress: Progress,
     /// The last instance whose entry is certain to be the decided one.
@@ -228,7 +228,7 @@ impl Survivor {
                     }
                     self.report.batches += 1;
                     self.report.undecided += u64::from(instance > log.decided);
-                    self.batches.push(Batch { instance, time_ms, header: Arc::clone(header), payload: *payload });
+                    self.batches.push(ReplayBatch { instance, time_ms, header: Arc::clone(header), payload: *payload });
                 }
             }
             last = instance;

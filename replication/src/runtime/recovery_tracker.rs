@@ -17,9 +17,9 @@ const LOOKS: usize = 16;
 /// Recent backlog samples: the time and the number of pending batches. Newly decided batches count too, so the backlog
 /// falls at the net catch-up rate.
 #[derive(Default)]
-struct Backlog(VecDeque<(Duration, u64)>);
+struct BacklogSamples(VecDeque<(Duration, u64)>);
 
-impl Backlog {
+impl BacklogSamples {
     /// Records a sample and returns the estimated time until the backlog is small, or `None` if it has barely fallen.
     fn time_left(&mut self, now: Duration, batches: u64) -> Option<Duration> {
         if self.0.len() == LOOKS {
@@ -41,7 +41,7 @@ pub(super) struct RecoveryTracker {
     from: Instance,
     /// The last rate sample: its time, the batches executed and the bytes received.
     looked: (Instant, u64, u64),
-    backlog: Backlog,
+    backlog: BacklogSamples,
     /// When the hand-off of this cut began.
     handing: Option<(Instance, Instant)>,
     has_answered: bool,
@@ -58,7 +58,7 @@ impl RecoveryTracker {
             target: None,
             from,
             looked,
-            backlog: Backlog::default(),
+            backlog: BacklogSamples::default(),
             handing: None,
             has_answered: false,
         }
@@ -127,7 +127,7 @@ impl RecoveryTracker {
                     transfer.filter(|it| it.installation.is_none()).and_then(|it| left_of(it.download, it.bytes));
                 self.report.time_left = if gets_state {
                     // The fast-forward at the end of a state transfer says nothing about the replay rate.
-                    self.backlog = Backlog::default();
+                    self.backlog = BacklogSamples::default();
                     download.or_else(|| self.handoff_left(now))
                 } else {
                     self.backlog.time_left(now - self.began, node.lag())
@@ -173,7 +173,7 @@ fn left_of(elapsed: Duration, (done, all): (u64, u64)) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Backlog, LOOKS, SMALL_BACKLOG, left_of};
+    use super::{BacklogSamples, LOOKS, SMALL_BACKLOG, left_of};
     use std::time::Duration;
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
 
     /// Returns the estimate in seconds after each one-second sample. Samples are batches in excess of a small backlog.
     fn told(batches: impl IntoIterator<Item = u64>) -> Vec<Option<u64>> {
-        let mut backlog = Backlog::default();
+        let mut backlog = BacklogSamples::default();
         let mut look = |(second, batches)| backlog.time_left(Duration::from_secs(second), SMALL_BACKLOG + batches);
         (0..).zip(batches).map(|it| look(it).map(|left| left.as_secs_f64().round() as u64)).collect()
     }

@@ -39,7 +39,7 @@ impl Busy {
     }
 }
 
-type Work = (Box<Round>, Arc<Busy>);
+type Assignment = (Box<Round>, Arc<Busy>);
 
 #[derive(Default)]
 pub(super) struct ScriptThreads {
@@ -50,7 +50,7 @@ pub(super) struct ScriptThreads {
 #[derive(Default)]
 struct State {
     /// The thread for the next round. It exits when this is dropped.
-    current: Option<Sender<Work>>,
+    current: Option<Sender<Assignment>>,
     /// The rounds that may still occupy a thread. The last is that of `current`.
     rounds: Vec<Weak<Busy>>,
 }
@@ -95,14 +95,14 @@ impl ScriptThreads {
     }
 }
 
-fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<Work>> {
+fn spawn(setup: Arc<Setup>) -> std::io::Result<Sender<Assignment>> {
     let (sender, rounds) = mpsc::channel();
     let builder = std::thread::Builder::new().name("skink-script".into()).stack_size(setup.stack_size);
     builder.spawn(move || serve(&setup, &rounds))?;
     Ok(sender)
 }
 
-fn serve(setup: &Setup, rounds: &Receiver<Work>) {
+fn serve(setup: &Setup, rounds: &Receiver<Assignment>) {
     let mut interpreter = (setup.create)();
     for (mut round, busy) in rounds {
         interpreter(&mut round);

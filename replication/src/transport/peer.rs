@@ -32,7 +32,7 @@ const GOOD: Duration = Duration::from_secs(1);
 
 /// The state of the session.
 #[derive(Debug)]
-enum Link {
+enum SessionState {
     Down,
     /// Ordered like [`Channel::ALL`].
     Dialing([Dial; 3]),
@@ -45,7 +45,7 @@ enum Link {
 pub(super) struct Peer {
     id: ReplicaId,
     pub(super) address: String,
-    link: Link,
+    link: SessionState,
     /// This replica has just restarted, and its first attempt to open a session has not ended.
     is_rejoining: bool,
     /// The peer's incarnation in the open session.
@@ -68,7 +68,7 @@ impl Peer {
         Peer {
             id,
             address,
-            link: Link::Down,
+            link: SessionState::Down,
             is_rejoining: false,
             incarnation: 0,
             last: SessionNumber::default(),
@@ -83,7 +83,7 @@ impl Peer {
     /// Returns the open session, if any.
     pub(super) fn session(&self) -> Option<&Session> {
         match &self.link {
-            Link::Open(session) => Some(session),
+            SessionState::Open(session) => Some(session),
             _ => None,
         }
     }
@@ -91,7 +91,7 @@ impl Peer {
     /// Returns the open session, if any.
     pub(super) fn session_mut(&mut self) -> Option<&mut Session> {
         match &mut self.link {
-            Link::Open(session) => Some(session),
+            SessionState::Open(session) => Some(session),
             _ => None,
         }
     }
@@ -104,16 +104,16 @@ impl Peer {
     /// Iterates over all connections to the peer.
     pub(super) fn streams_mut(&mut self) -> Box<dyn Iterator<Item = &mut Stream> + '_> {
         match &mut self.link {
-            Link::Down => Box::new(std::iter::empty()),
-            Link::Dialing(dials) => Box::new(dials.iter_mut().map(Dial::stream_mut)),
-            Link::Forming(forming) => Box::new(forming.streams_mut()),
-            Link::Open(session) => Box::new(session.streams_mut().iter_mut()),
+            SessionState::Down => Box::new(std::iter::empty()),
+            SessionState::Dialing(dials) => Box::new(dials.iter_mut().map(Dial::stream_mut)),
+            SessionState::Forming(forming) => Box::new(forming.streams_mut()),
+            SessionState::Open(session) => Box::new(session.streams_mut().iter_mut()),
         }
     }
 
     /// Ends the session or the attempt to open one.
     pub(super) fn end(&mut self, host: &mut Host, now: Instant) {
-        if let Link::Open(session) = std::mem::replace(&mut self.link, Link::Down) {
+        if let SessionState::Open(session) = std::mem::replace(&mut self.link, SessionState::Down) {
             host.events.push(TransportEvent::Disconnected { peer: self.id, session: session.number() });
             if now.saturating_duration_since(session.opened()) >= GOOD {
                 self.backoff.succeeded();
@@ -177,11 +177,11 @@ impl Peer {
     fn try_dials(&mut self, host: &mut Host, now: Instant) -> Result<(), DialError> {
         let is_time = self.is_dialing_end(host) && now >= self.backoff.next();
         match &mut self.link {
-            Link::Down if is_time => self.dial(host, now),
-            Link::Dialing(_) => self.await_welcomes(host, now),
-            Link::Forming(forming) if forming.is_abandoned() => Err(StreamError::Closed.into()),
-            Link::Forming(forming) if now >= forming.deadline => Err(DialError::Incomplete),
-            Link::Down | Link::Forming(_) | Link::Open(_) => Ok(()),
+            SessionState::Down if is_time => self.dial(host, now),
+            SessionState::Dialing(_) => self.await_welcomes(host, now),
+            SessionState::Forming(forming) if forming.is_abandoned() => Err(StreamError::Closed.into()),
+            SessionState::Forming(forming) if now >= forming.deadline => Err(DialError::Incomplete),
+            SessionState::Down | SessionState::Forming(_) | SessionState::Open(_) => Ok(()),
         }
     }
 
@@ -195,7 +195,8 @@ impl Peer {
         let number = SessionNumber::new(self.next_number().get().max(clock));
         self.last = number;
         let mut dial = |purpose| host.dial(self.id, address, purpose, number, now).map_err(StreamError::Io);
-        self.link = Link::Dialing([dial(Purpose::Heartbeat)?, dial(Purpose::Control)?, dial(Purpose::Payload)?]);
+        self.link =
+            SessionState::Dialing([dial(Purpose::Heartbeat)?, dial(Purpose::Control)?, dial(Purpose::Payload)?]);
         Ok(())
     }
 
@@ -205,7 +206,7 @@ impl Peer {
 
     /// Opens the session once the peer has accepted all three connections.
     fn await_welcomes(&mut self, host: &mut Host, now: Instant) -> Result<(), DialError> {
-        let Link::Dialing(dials) = &mut self.link else { return Ok(()) };
+        let SessionState::Dialing(dials) = &mut self.link else { return Ok(()) };
         let welcomes: Result<Vec<_>, _> = dials.iter_mut().map(|dial| dial.progress(host, now)).collect();
         let [Some(first), Some(second), Some(third)] = welcomes?[..] else {
             return Ok(());
@@ -217,7 +218,7 @@ impl Peer {
         if terms.session < self.last || terms.session.get() > MAX_NUMBER {
             return Err(Failure::Garbage.into());
         }
-        let Link::Dialing(dials) = std::mem::replace(&mut self.link, Link::Down) else { return Ok(()) };
+        let SessionState::Dialing(dials) = std::mem::replace(&mut self.link, SessionState::Down) else { return Ok(()) };
         self.last = terms.session;
         self.open(dials.map(Dial::into_stream), terms.incarnation, version, host, now)
     }
@@ -235,7 +236,7 @@ impl Peer {
             let max_body_len = host.options.limits(channel).max_body_len;
             stream.establish(max_body_len, host.options.silence).map_err(StreamError::Io)?;
         }
-        self.link = Link::Open(Session::new(self.last, streams, now));
+        self.link = SessionState::Open(Session::new(self.last, streams, now));
         (self.incarnation, self.is_rejoining) = (incarnation, false);
         host.connected(self.id, self.last, incarnation, version);
         Ok(())
@@ -245,8 +246,8 @@ impl Peer {
     pub(super) fn accept(&mut self, stream: Stream, applicant: &Applicant, host: &mut Host, now: Instant) {
         let Some(channel) = applicant.hello.purpose.channel() else { return };
         let answer = match &self.link {
-            Link::Forming(forming) if forming.awaits(applicant, channel) => Ok(()),
-            Link::Dialing(_) | Link::Open(_) if host.own() > self.id => {
+            SessionState::Forming(forming) if forming.awaits(applicant, channel) => Ok(()),
+            SessionState::Dialing(_) | SessionState::Open(_) if host.own() > self.id => {
                 self.is_there(applicant.hello.incarnation, now);
                 return reject_connection(stream, "it has dialed this replica already");
             }
@@ -269,7 +270,7 @@ impl Peer {
         host: &mut Host,
         now: Instant,
     ) -> Result<(), DialError> {
-        let Link::Forming(forming) = &mut self.link else { return Ok(()) };
+        let SessionState::Forming(forming) = &mut self.link else { return Ok(()) };
         stream.push(&[&host.welcome(self.last)]);
         stream.flush(usize::MAX)?;
         forming.add(channel, stream);
@@ -287,7 +288,7 @@ impl Peer {
         if proposed.get() > MAX_NUMBER {
             return Err(Rejection(format!("{} is not a valid session number", proposed.get())));
         }
-        if matches!(self.link, Link::Open(_)) && self.incarnation != incarnation {
+        if matches!(self.link, SessionState::Open(_)) && self.incarnation != incarnation {
             return Err(Rejection(format!(
                 "replica {} is already connected with a different data directory: stop that process first, or give \
                  this replica a unique number",
@@ -297,7 +298,7 @@ impl Peer {
         self.end(host, now);
         self.is_there(incarnation, now);
         self.last = proposed.max(self.next_number());
-        self.link = Link::Forming(Forming::new(applicant, now + host.options.handshake_deadline));
+        self.link = SessionState::Forming(Forming::new(applicant, now + host.options.handshake_deadline));
         Ok(())
     }
 
@@ -341,11 +342,11 @@ impl Peer {
     /// Returns the peer's next timer deadline.
     pub(super) fn deadline(&self, host: &Host) -> Option<Instant> {
         match &self.link {
-            Link::Down if self.is_looked_up => None,
-            Link::Down => self.is_dialing_end(host).then(|| self.backoff.next()),
-            Link::Dialing([dial, ..]) => Some(dial.deadline()),
-            Link::Forming(forming) => Some(forming.deadline),
-            Link::Open(session) => Some(session.deadline(host.options.silence)),
+            SessionState::Down if self.is_looked_up => None,
+            SessionState::Down => self.is_dialing_end(host).then(|| self.backoff.next()),
+            SessionState::Dialing([dial, ..]) => Some(dial.deadline()),
+            SessionState::Forming(forming) => Some(forming.deadline),
+            SessionState::Open(session) => Some(session.deadline(host.options.silence)),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 mod keys;
 
-pub use keys::{KeyDigests, Touch};
+pub use keys::{AccessKind, KeyDigests};
 
 use keys::Parts;
 use serde::{Deserialize, Serialize, Serializer};
@@ -33,7 +33,7 @@ pub enum Digests {
 /// The encoded form of [`Digests`].
 #[derive(Serialize, Deserialize)]
 enum EncodedDigests<'k> {
-    /// None of the keys is [overwritten](Touch::Overwrite).
+    /// None of the keys is [overwritten](AccessKind::Overwrite).
     Keys(Parts<'k>),
     Everything,
     /// The given number of the written keys are overwritten.
@@ -70,7 +70,7 @@ impl Digests {
         for command in commands {
             let is_blind = command.is_blind();
             let footprint = command.footprint(&mut |key, access| {
-                touches.push((hash(key).digest(), if is_blind { Touch::Overwrite } else { access.into() }));
+                touches.push((hash(key).digest(), if is_blind { AccessKind::Overwrite } else { access.into() }));
             });
             if footprint == Footprint::Everything {
                 return Digests::Everything;
@@ -160,14 +160,14 @@ impl Header {
 
 #[cfg(test)]
 mod tests {
-    use super::{Digests, KeyDigests, Touch};
+    use super::{AccessKind, Digests, KeyDigests};
     use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand};
     use skink_engine::key::{Key, KeyHash};
 
     #[test]
     fn million_updates_need_under_5_mb_of_headers() {
         let id = super::BatchId { proxy: 5 << 16, incarnation: 1 << 40, sequence: 1 << 30 };
-        let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, Touch::Overwrite))));
+        let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, AccessKind::Overwrite))));
         let content = super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, max_written: 0, digests };
         let header = postcard::to_stdvec(&super::Header { id, time_ms: 1 << 41, content }).unwrap();
         assert!(20_000 * header.len() < 5_000_000, "{} bytes each", header.len());
@@ -183,7 +183,12 @@ mod tests {
             Command::from(Put::new(PutMode::Upsert, "c", "1")),
             Command::from(Put::new(PutMode::Create, "d", "1")),
         ];
-        let expected = [(b"a", Touch::Write), (b"b", Touch::Read), (b"c", Touch::Overwrite), (b"d", Touch::Write)];
+        let expected = [
+            (b"a", AccessKind::Write),
+            (b"b", AccessKind::Read),
+            (b"c", AccessKind::Overwrite),
+            (b"d", AccessKind::Write),
+        ];
         let expected = expected.map(|(key, touch)| (hash(key.into()).digest(), touch));
         assert_eq!(Digests::of(commands.iter(), hash), Digests::Keys(KeyDigests::new(expected)));
         let with_flush = [Command::from(DatabaseCommand::FlushAll)];

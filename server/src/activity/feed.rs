@@ -29,7 +29,7 @@ pub(crate) struct Line {
 }
 
 #[derive(Default)]
-struct Backlog {
+struct RecentLines {
     lines: VecDeque<Line>,
     /// The position of the first line.
     start: usize,
@@ -43,7 +43,7 @@ struct Backlog {
 pub(crate) struct Feed {
     /// Changes only while the backlog is locked.
     readers: AtomicUsize,
-    backlog: Mutex<Backlog>,
+    backlog: Mutex<RecentLines>,
 }
 
 impl Feed {
@@ -138,7 +138,7 @@ impl Drop for FeedReader {
         let mut backlog = self.feed.backlog.lock();
         backlog.wakers.remove(&self.id);
         if self.feed.readers.fetch_sub(1, Ordering::Relaxed) == 1 {
-            *backlog = Backlog::default();
+            *backlog = RecentLines::default();
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::redis::{Shape, SubscriptionKind};
 use bytes::Bytes;
 use horizon::HorizonTracker;
 use parking_lot::Mutex;
-use registry::{Limits, Loss, Registry};
+use registry::{Loss, PubSubLimits, Registry};
 use remote::{Census, Remote};
 use skink_engine::command::{Command, MAX_CHANNEL_LEN, MAX_WORK, Message};
 use skink_engine::engine::Published;
@@ -40,8 +40,8 @@ use survey::Surveys;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot};
 
-const LIMITS: Limits =
-    Limits { subscriptions: 1 << 18, name_len: MAX_CHANNEL_LEN, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
+const LIMITS: PubSubLimits =
+    PubSubLimits { subscriptions: 1 << 18, name_len: MAX_CHANNEL_LEN, queue_bytes: 32 << 20, total_bytes: 256 << 20 };
 /// The bytes in the inbox beyond which this replica's publishers wait. With keyspace notifications, all writes do.
 const BUSY_INBOX_BYTES: usize = 1 << 20;
 /// The bytes in the inbox beyond which messages become a gap. Those of one instance do not count, so that no single
@@ -124,7 +124,7 @@ pub(crate) struct Broker {
 impl Broker {
     /// Creates the broker that listens to `replica`.
     pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
-        let limits = Limits { total_bytes: MemoryBudget::of_process().scale(LIMITS.total_bytes), ..LIMITS };
+        let limits = PubSubLimits { total_bytes: MemoryBudget::of_process().scale(LIMITS.total_bytes), ..LIMITS };
         let (registry, surveys) = (Registry::shared(limits), Surveys::new());
         let (remote, inbox, is_busy, has_events, horizon) = Default::default();
         let broker = Arc::new(Broker { registry, remote, inbox, is_busy, has_events, surveys, horizon });

@@ -85,7 +85,7 @@ fn start_of(text: &[u8]) -> Bytes {
 
 /// A denial, or several equal ones in quick succession.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct DenialEntry {
     pub(crate) id: u64,
     pub(crate) count: u64,
     pub(crate) denial: Denial,
@@ -114,7 +114,7 @@ pub(crate) struct DenialLog(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     /// Newest first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<DenialEntry>,
     next_id: u64,
     counts: DenialCounts,
 }
@@ -135,11 +135,11 @@ impl DenialLog {
                 && now.duration_since(it.last).unwrap_or_default() < GROUPING_TIME
         });
         let entry = match repeated.and_then(|index| state.entries.remove(index)) {
-            Some(entry) => Entry { count: entry.count + 1, client, last: now, ..entry },
+            Some(entry) => DenialEntry { count: entry.count + 1, client, last: now, ..entry },
             None => {
                 let id = state.next_id;
                 state.next_id += 1;
-                Entry { id, count: 1, denial: denial.clone(), context, user, client, first: now, last: now }
+                DenialEntry { id, count: 1, denial: denial.clone(), context, user, client, first: now, last: now }
             }
         };
         state.entries.truncate(MAX_ENTRIES - 1);
@@ -147,7 +147,7 @@ impl DenialLog {
     }
 
     /// Returns at most `count` entries, newest first.
-    pub(crate) fn latest(&self, count: usize) -> Vec<Entry> {
+    pub(crate) fn latest(&self, count: usize) -> Vec<DenialEntry> {
         self.0.lock().entries.iter().take(count).cloned().collect()
     }
 

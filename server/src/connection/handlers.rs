@@ -14,7 +14,7 @@ use super::session::local::{Changes, Local};
 use super::session::pubsub::{self, Preparation, Prepared};
 use super::session::{Session, hello};
 use super::{Connection, admin};
-use crate::activity::blocking::waiter::Step;
+use crate::activity::blocking::waiter::WaiterStep;
 use crate::activity::pubsub::subscriptions;
 use crate::auth::needs::Needs;
 use crate::discovery::sentinel::clients::{Findings, Inquiry};
@@ -113,12 +113,12 @@ impl Connection {
     }
 
     /// Carries out a step of the blocking command.
-    pub(super) fn take_step(&mut self, step: Step, is_stale: bool) {
+    pub(super) fn take_step(&mut self, step: WaiterStep, is_stale: bool) {
         match step {
-            Step::Answer(_) if self.dismisses_worker() => self.close(),
-            Step::Answer(reply) => self.pipeline.frame(&reply),
-            Step::Probe(probe) => Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe),
-            Step::Attempt(command) => self.attempt(Request::Execute { command, shape: Shape::Attempt }),
+            WaiterStep::Answer(_) if self.dismisses_worker() => self.close(),
+            WaiterStep::Answer(reply) => self.pipeline.frame(&reply),
+            WaiterStep::Probe(probe) => Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe),
+            WaiterStep::Attempt(command) => self.attempt(Request::Execute { command, shape: Shape::Attempt }),
         }
         self.context.proxy.record_activity(self.session.id(), self.pipeline.has_logged_commands());
     }

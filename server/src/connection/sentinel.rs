@@ -18,7 +18,7 @@ use crate::discovery::sentinel::reply::Report;
 use crate::discovery::sentinel::request::{self, SentinelRequest};
 use crate::discovery::topology::Topology;
 use crate::net::Port;
-use crate::net::admission::Slot;
+use crate::net::admission::ConnectionSlot;
 use crate::net::socket::Socket;
 use crate::observability::info;
 use crate::redis::{
@@ -58,7 +58,7 @@ impl SentinelConnection {
         context: &ThreadContext,
         sentinel: Arc<Sentinel>,
         socket: Socket,
-        slot: Rc<Slot>,
+        slot: Rc<ConnectionSlot>,
         client: Arc<Client>,
     ) -> SentinelConnection {
         let server = Arc::clone(&context.server);

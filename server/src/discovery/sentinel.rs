@@ -15,7 +15,7 @@ pub(crate) mod request;
 
 use super::topology::Topology;
 use crate::activity::clients::Clients;
-use crate::activity::pubsub::registry::{Limits, Registry};
+use crate::activity::pubsub::registry::{PubSubLimits, Registry};
 use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::config::{SentinelAuth, SentinelConfig};
 use crate::net::admission::Admission;
@@ -32,10 +32,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// second. It counts checks instead of time, so that it excludes a pause of the process, while connections queue up.
 const SETTLING_CHECKS: u32 = 50;
 /// Redis Sentinel has about 50 channels.
-const LIMITS: Limits = Limits { subscriptions: 128, name_len: 128, queue_bytes: 128 << 10, total_bytes: 256 << 20 };
+const LIMITS: PubSubLimits =
+    PubSubLimits { subscriptions: 128, name_len: 128, queue_bytes: 128 << 10, total_bytes: 256 << 20 };
 /// The limits on a port that needs no password. Unauthenticated clients could exhaust a shared budget, so there is
 /// none. One connection's subscriptions take at most about 25 KiB, which is less than its input buffer.
-const OPEN_LIMITS: Limits = Limits { subscriptions: 16, name_len: 48, queue_bytes: 32 << 10, total_bytes: usize::MAX };
+const OPEN_LIMITS: PubSubLimits =
+    PubSubLimits { subscriptions: 16, name_len: 48, queue_bytes: 32 << 10, total_bytes: usize::MAX };
 
 /// What subscribers have been told.
 #[derive(Default)]

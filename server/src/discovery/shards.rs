@@ -32,7 +32,7 @@ use crate::util::hot_reload::HotReloaded;
 use crate::util::log_limiter::LogLimiter;
 use files::ShardFiles;
 use parking_lot::RwLock;
-use poller::{Outcome, POLL_INTERVAL, Poller};
+use poller::{POLL_INTERVAL, PollOutcome, Poller};
 use remote::{Contact, Remote};
 use reply::Listing;
 use report::{Member, Report};
@@ -293,8 +293,8 @@ impl Shards {
         let (shard, limiter) = (remote.shard.name.clone(), LogLimiter::default());
         loop {
             match poller.poll(&remote).await {
-                Outcome::Unchanged => {}
-                Outcome::Changed(report) => {
+                PollOutcome::Unchanged => {}
+                PollOutcome::Changed(report) => {
                     let (primary, state) = (&report.members[0].address, report.state);
                     let was_known = remote.contact == Contact::Established && remote.state() == Some(state);
                     if !was_known || remote.primary() != *primary {
@@ -303,7 +303,7 @@ impl Shards {
                     remote.record(report, self.announced_slots());
                     self.update(|entries| entries.remotes[index] = remote.clone());
                 }
-                Outcome::Failed(error) => {
+                PollOutcome::Failed(error) => {
                     if limiter.may_log() && self.needs(&remote) {
                         tracing::warn!("cannot poll shard {shard}, so its last known primary stays in use: {error}");
                     }

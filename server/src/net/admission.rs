@@ -1,8 +1,8 @@
 //! The limit on client connections.
 //!
-//! Every connection holds a [`Slot`]. When all slots are taken, a new connection evicts one that has not authenticated:
-//! the oldest one of the origin that has the most. It is refused only if all connections are authenticated, as they
-//! always are without passwords.
+//! Every connection holds a [`ConnectionSlot`]. When all slots are taken, a new connection evicts one that has not
+//! authenticated: the oldest one of the origin that has the most. It is refused only if all connections are
+//! authenticated, as they always are without passwords.
 
 use crate::net::origin::Origin;
 use crate::util::signal::Signal;
@@ -90,7 +90,7 @@ impl Admission {
     }
 
     /// Finds a slot for a new connection; `None` if it must be refused. May block, so IO threads must not call it.
-    pub(crate) fn admit(self: &Arc<Self>, origin: Origin) -> Option<Slot> {
+    pub(crate) fn admit(self: &Arc<Self>, origin: Origin) -> Option<ConnectionSlot> {
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         let mut state = self.state.lock();
         let is_backlogged = |state: &mut State| state.closing.len() >= MAX_CLOSING;
@@ -101,7 +101,7 @@ impl Admission {
         }
         state.counts.open += 1;
         state.last_id += 1;
-        let slot = Slot { admission: Arc::clone(self), id: state.last_id, origin, evicted: Arc::default() };
+        let slot = ConnectionSlot { admission: Arc::clone(self), id: state.last_id, origin, evicted: Arc::default() };
         drop(state);
         slot.mark_unauthenticated();
         Some(slot)
@@ -110,14 +110,14 @@ impl Admission {
 
 /// One connection's share of the limit. Drop it after the socket.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct ConnectionSlot {
     admission: Arc<Admission>,
     id: u64,
     origin: Origin,
     evicted: Arc<Signal>,
 }
 
-impl Slot {
+impl ConnectionSlot {
     pub(crate) fn origin(&self) -> Origin {
         self.origin
     }
@@ -141,7 +141,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
         state.remove_unauthenticated(self.origin, self.id);
@@ -157,14 +157,14 @@ impl Drop for Slot {
 
 #[cfg(test)]
 mod tests {
-    use super::{Admission, ConnectionCounts, MAX_CLOSING, Origin, Slot};
+    use super::{Admission, ConnectionCounts, ConnectionSlot, MAX_CLOSING, Origin};
     use std::task::{Context, Waker};
 
     fn origin(last: u8) -> Origin {
         Origin::of([10, 0, 0, last].into())
     }
 
-    fn is_evicted(slot: &Slot) -> bool {
+    fn is_evicted(slot: &ConnectionSlot) -> bool {
         std::pin::pin!(slot.evicted()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
@@ -175,7 +175,7 @@ mod tests {
         slots[1].mark_authenticated();
         let newest = admission.admit(origin(3)).unwrap();
         assert_eq!(slots.each_ref().map(is_evicted), [false, false, true, false]);
-        slots.iter().chain([&newest]).for_each(Slot::mark_authenticated);
+        slots.iter().chain([&newest]).for_each(ConnectionSlot::mark_authenticated);
         assert!(admission.admit(origin(3)).is_none());
         drop(slots);
         assert_eq!(admission.counts(), ConnectionCounts { open: 1, refused: 1, evicted: 1 });
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn evicted_connections_that_stay_open_are_bounded() {
         let admission = Admission::new(1, true);
-        let mut slots: Vec<Slot> = std::iter::from_fn(|| admission.admit(origin(1))).collect();
+        let mut slots: Vec<ConnectionSlot> = std::iter::from_fn(|| admission.admit(origin(1))).collect();
         assert_eq!(slots.len(), 1 + MAX_CLOSING);
         slots.remove(0);
         assert!(admission.admit(origin(1)).is_some());

@@ -20,7 +20,7 @@ use crate::config::timeouts::CONFIRMING_TIME;
 use crate::redis::quote;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::family::delivery::Slot;
+use skink_engine::command::family::delivery::DeliverySlot;
 use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{Action, Command, DeliveryCommand, ListCommand, Matcher};
 use skink_replication::runtime::{Replica, RequestClock};
@@ -96,7 +96,8 @@ impl Redelivery {
             && self.covers(command)
         {
             let is_kept = keys.iter().map(|key| self.is_queue(key)).collect();
-            let take = DeliveryCommand::Take { keys: keys.to_vec(), is_kept, side, slot: Slot::default(), names_key };
+            let take =
+                DeliveryCommand::Take { keys: keys.to_vec(), is_kept, side, slot: DeliverySlot::default(), names_key };
             command.action = take.into();
         }
     }

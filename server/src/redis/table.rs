@@ -393,10 +393,10 @@ const PACKED_LEN: usize = 16;
 /// More than twice the number of commands, which keeps probe sequences short for hits and misses.
 const SLOT_COUNT: usize = 1024;
 
-type Slot = Option<(u128, &'static CommandSpec)>;
+type TableSlot = Option<(u128, &'static CommandSpec)>;
 
-static SLOTS: [Slot; SLOT_COUNT] = {
-    let mut slots: [Slot; SLOT_COUNT] = [None; SLOT_COUNT];
+static SLOTS: [TableSlot; SLOT_COUNT] = {
+    let mut slots: [TableSlot; SLOT_COUNT] = [None; SLOT_COUNT];
     let (mut family, mut used) = (0, 0);
     while family < FAMILIES.len() {
         let commands = FAMILIES[family];

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
-use limits::{Limits, MAX_MEMORY, Reservation, check_limits, out_of_memory};
+use limits::{MAX_MEMORY, Reservation, ScriptLimits, check_limits, out_of_memory};
 use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
 use sha1::{Digest, Sha1};
 use skink_engine::env::memory::MemoryBudget;
@@ -70,7 +70,7 @@ pub struct Vm {
     cache: Cache,
     environment: Environment,
     encoder: ReplyEncoder,
-    limits: Rc<Limits>,
+    limits: Rc<ScriptLimits>,
     lua: Lua,
 }
 
@@ -79,7 +79,7 @@ impl Vm {
     pub fn new() -> mlua::Result<Vm> {
         let standard = StdLib::COROUTINE | StdLib::MATH | StdLib::OS | StdLib::STRING | StdLib::TABLE;
         let lua = Lua::new_with(standard, LuaOptions::new())?;
-        let limits = Limits::install(&lua);
+        let limits = ScriptLimits::install(&lua);
         libraries::install(&lua)?;
         let environment = Environment::install(&lua)?;
         let encoder = ReplyEncoder::new(&lua)?;

@@ -11,7 +11,7 @@ use crate::connection::{Connection, SentinelConnection, ThreadContext, deliverie
 use crate::context::ServerContext;
 use crate::discovery::failover::{Failover, cut_off_refusal, cut_off_uncertainty};
 use crate::discovery::sentinel::Sentinel;
-use crate::net::admission::Slot;
+use crate::net::admission::ConnectionSlot;
 use crate::net::socket::{Admits, Socket};
 use crate::observability::alarms;
 use crate::proxy::Proxy;
@@ -146,7 +146,7 @@ async fn serve(
     context: Rc<ThreadContext>,
     sentinel: Option<Arc<Sentinel>>,
     socket: TcpStream,
-    slot: Rc<Slot>,
+    slot: Rc<ConnectionSlot>,
     client: Arc<Client>,
 ) {
     let ServerContext { tls, access, .. } = context.server.as_ref();

@@ -2,7 +2,7 @@
 
 use crate::discovery::sentinel::Sentinel;
 use crate::net::BACKLOG;
-use crate::net::admission::{Admission, Slot};
+use crate::net::admission::{Admission, ConnectionSlot};
 use crate::net::origin::Origin;
 use socket2::{SockRef, TcpKeepalive};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
 /// A new connection.
 pub(super) struct Accepted {
     pub(super) socket: TcpStream,
-    pub(super) slot: Slot,
+    pub(super) slot: ConnectionSlot,
     /// Set for a client of the Sentinel port.
     pub(super) sentinel: Option<Arc<Sentinel>>,
 }

@@ -125,7 +125,7 @@ impl World {
 mod tests {
     use super::{Duration, Returner};
     use bytes::Bytes;
-    use skink_engine::command::family::delivery::{RETURNED, Slot};
+    use skink_engine::command::family::delivery::{DeliverySlot, RETURNED};
     use skink_engine::command::family::list::{ListOperation, Side};
     use skink_engine::command::{Command, Context, DeliveryCommand, ListCommand, Reply};
     use skink_engine::engine::{Engine, EngineOptions};
@@ -145,7 +145,7 @@ mod tests {
         let on_queue = |operation| Command::from(ListCommand::One { key: "queue".into(), operation });
         let jobs: [Bytes; 4] = [vec![0; 100_000].into(), "a".into(), "b".into(), "c".into()];
         run(on_queue(ListOperation::Push { side: Side::Left, elements: jobs.to_vec(), only_if_exists: false }));
-        for slot in [0, 2, 3, 1].map(|number| Slot([number; 16])) {
+        for slot in [0, 2, 3, 1].map(|number| DeliverySlot([number; 16])) {
             let (keys, is_kept) = (vec!["queue".into()], vec![true]);
             run(DeliveryCommand::Take { keys, is_kept, side: Side::Right, slot, names_key: false }.into());
         }

@@ -29,7 +29,7 @@ struct Results {
 }
 
 /// How the open transaction will be logged.
-enum Form {
+enum LogForm {
     Commands {
         commands: Vec<Command>,
         /// `None` if they must be evaluated again.
@@ -47,7 +47,7 @@ pub(crate) struct Stepwise {
     trees: OpenTrees,
     /// What the commands of the open transaction have spent.
     budget: Budget,
-    form: Form,
+    form: LogForm,
     peak_work: u64,
     /// The last kind of the commands with effects, and whether any command has tried to consume elements.
     kind: WriteKind,
@@ -67,7 +67,7 @@ impl Stepwise {
             writes: WriteSet::default(),
             trees: OpenTrees::default(),
             budget: Budget::new(context.max_value_len),
-            form: Form::Commands { commands: Vec::new(), results: Some(Results::default()) },
+            form: LogForm::Commands { commands: Vec::new(), results: Some(Results::default()) },
             peak_work: 0,
             kind: WriteKind::LogOnly,
             consumes: false,
@@ -85,8 +85,8 @@ impl Stepwise {
     /// Returns the number of commands in the open transaction, or `None` if it will be logged as records.
     pub(crate) fn command_count(&self) -> Option<usize> {
         match &self.form {
-            Form::Commands { commands, .. } => Some(commands.len()),
-            Form::Records => None,
+            LogForm::Commands { commands, .. } => Some(commands.len()),
+            LogForm::Records => None,
         }
     }
 
@@ -122,7 +122,7 @@ impl Stepwise {
 
     /// Makes the open transaction log its records instead of its commands.
     pub(crate) fn log_records(&mut self) {
-        self.form = Form::Records;
+        self.form = LogForm::Records;
     }
 
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
@@ -182,7 +182,7 @@ impl Stepwise {
         overlay: &mut Overlay<'_>,
     ) -> Result<(), Fault> {
         let is_long = self.len() > MAX_DRAFTED_LEN;
-        let Form::Commands { commands, results } = &mut self.form else { return overlay.apply(effects) };
+        let LogForm::Commands { commands, results } = &mut self.form else { return overlay.apply(effects) };
         commands.push(command.clone());
         // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
         if is_long || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
@@ -205,8 +205,8 @@ impl Stepwise {
         self.peak_work = 0;
         (self.kind, self.consumes) = (WriteKind::LogOnly, false);
         let (commands, results) = match &mut self.form {
-            Form::Commands { commands, results } => (std::mem::take(commands), results.replace(Results::default())),
-            Form::Records => {
+            LogForm::Commands { commands, results } => (std::mem::take(commands), results.replace(Results::default())),
+            LogForm::Records => {
                 let effects = std::mem::take(&mut self.writes).into_effects(guard.revision, &is_in_base)?.into_vec();
                 return Ok(Apply { guard, effects, messages, flush }.into());
             }

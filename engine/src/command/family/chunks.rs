@@ -115,11 +115,11 @@ pub(super) struct Editor<'a> {
     key: &'a Bytes,
     stored: Option<Stored<'a>>,
     len: usize,
-    form: Form<'a>,
+    form: StringLayout<'a>,
     is_changed: bool,
 }
 
-enum Form<'a> {
+enum StringLayout<'a> {
     Plain(Cow<'a, [u8]>),
     Chunked(Box<Chunks>),
 }
@@ -136,15 +136,15 @@ impl<'a> Editor<'a> {
         let len = len_of(stored).max(min_len as usize);
         let form = match stored {
             Some(stored) if stored.value_type == ValueType::ChunkedString => {
-                Form::Chunked(Box::new(cx.on_chunks(|cx| Chunks::open(cx, key, stored))?))
+                StringLayout::Chunked(Box::new(cx.on_chunks(|cx| Chunks::open(cx, key, stored))?))
             }
             // Only a change copies the value.
-            Some(stored) if stored.value.len() == len => Form::Plain(Cow::Borrowed(stored.value)),
+            Some(stored) if stored.value.len() == len => StringLayout::Plain(Cow::Borrowed(stored.value)),
             _ => {
                 let mut value = Vec::with_capacity(len);
                 value.extend_from_slice(stored.map_or(&[], |stored| stored.value));
                 value.resize(len, 0);
-                Form::Plain(Cow::Owned(value))
+                StringLayout::Plain(Cow::Owned(value))
             }
         };
         Ok(Editor { key, stored, len, form, is_changed: len > len_of(stored) })
@@ -153,8 +153,8 @@ impl<'a> Editor<'a> {
     /// Copies the bytes from `offset` on into `zeros`. Those beyond the end of the string stay zeros.
     pub(super) fn get(&mut self, cx: &mut Evaluation<'_>, offset: usize, zeros: &mut [u8]) -> Evaluated<()> {
         match &mut self.form {
-            Form::Plain(value) => copy_from(value, offset, zeros),
-            Form::Chunked(chunks) => cx.on_chunks(|cx| chunks.get(cx, offset, zeros))?,
+            StringLayout::Plain(value) => copy_from(value, offset, zeros),
+            StringLayout::Chunked(chunks) => cx.on_chunks(|cx| chunks.get(cx, offset, zeros))?,
         }
         Ok(())
     }
@@ -163,8 +163,8 @@ impl<'a> Editor<'a> {
     pub(super) fn set(&mut self, cx: &mut Evaluation<'_>, offset: usize, bytes: &[u8]) -> Evaluated<()> {
         self.is_changed = true;
         match &mut self.form {
-            Form::Plain(value) => value.to_mut()[offset..][..bytes.len()].copy_from_slice(bytes),
-            Form::Chunked(chunks) => cx.on_chunks(|cx| chunks.set(cx, offset, bytes))?,
+            StringLayout::Plain(value) => value.to_mut()[offset..][..bytes.len()].copy_from_slice(bytes),
+            StringLayout::Chunked(chunks) => cx.on_chunks(|cx| chunks.set(cx, offset, bytes))?,
         }
         Ok(())
     }
@@ -173,13 +173,15 @@ impl<'a> Editor<'a> {
     pub(super) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<bool> {
         let expires_at_ms = self.stored.map_or(0, |stored| stored.expires_at_ms);
         match self.form {
-            Form::Chunked(chunks) if self.is_changed => cx.on_chunks(|cx| chunks.save(cx, self.len))?,
-            Form::Chunked(chunks) => chunks.tree.save(cx)?,
-            Form::Plain(_) if !self.is_changed => {}
-            Form::Plain(value) if is_worth_chunking(cx, len_of(self.stored)) => {
+            StringLayout::Chunked(chunks) if self.is_changed => cx.on_chunks(|cx| chunks.save(cx, self.len))?,
+            StringLayout::Chunked(chunks) => chunks.tree.save(cx)?,
+            StringLayout::Plain(_) if !self.is_changed => {}
+            StringLayout::Plain(value) if is_worth_chunking(cx, len_of(self.stored)) => {
                 put_chunked(cx, self.key, value, expires_at_ms)?;
             }
-            Form::Plain(value) => cx.put(self.key, ValueType::String, value.into_owned().into(), expires_at_ms)?,
+            StringLayout::Plain(value) => {
+                cx.put(self.key, ValueType::String, value.into_owned().into(), expires_at_ms)?
+            }
         }
         Ok(self.is_changed)
     }

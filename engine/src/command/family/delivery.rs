@@ -27,9 +27,9 @@ use serde::{Deserialize, Serialize};
 
 /// The name of a delivery's record. Only the proxy that has chosen a slot takes elements into it and confirms them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Slot(pub [u8; 16]);
+pub struct DeliverySlot(pub [u8; 16]);
 
-impl Slot {
+impl DeliverySlot {
     /// Returns the key of its record.
     pub fn key(&self) -> Key<'_> {
         Key::new(Space::DELIVERIES, &self.0)
@@ -69,10 +69,10 @@ pub enum DeliveryCommand {
     /// Pops an element from the first list that exists, and stores it in `slot` if that list's flag in `is_kept` is
     /// set. Unless the command fails, the slot's earlier record is gone. Replies as `BLPOP` does if `names_key` is set,
     /// and otherwise as `LPOP` does.
-    Take { keys: Vec<Bytes>, is_kept: Vec<bool>, side: Side, slot: Slot, names_key: bool },
+    Take { keys: Vec<Bytes>, is_kept: Vec<bool>, side: Side, slot: DeliverySlot, names_key: bool },
     /// If `slot` has a record of this revision, deletes it and pushes its element back to the list `key`. Replies with
     /// [`RETURNED`], with [`DROPPED`] if the key has another type, or with null if there is no such record.
-    Return { slot: Slot, revision: Revision, key: Bytes },
+    Return { slot: DeliverySlot, revision: Revision, key: Bytes },
 }
 
 /// The reply to a return that has pushed its element.
@@ -81,7 +81,7 @@ pub const RETURNED: Reply = Reply::Integer(1);
 pub const DROPPED: Reply = Reply::Integer(0);
 
 /// Returns the command that confirms the deliveries in these slots.
-pub fn confirm(slots: &[Slot]) -> Command {
+pub fn confirm(slots: &[DeliverySlot]) -> Command {
     let keys = slots.iter().map(|slot| Bytes::copy_from_slice(&slot.0)).collect();
     Command::new(Space::DELIVERIES, KeyspaceCommand::Delete { keys })
 }
@@ -142,7 +142,7 @@ impl DeliveryCommand {
     }
 }
 
-fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &DeliveryRecord) -> Evaluated<()> {
+fn store(cx: &mut Evaluation<'_>, slot: &DeliverySlot, delivery: &DeliveryRecord) -> Evaluated<()> {
     let (value, max) = (delivery.encode(), max_record_value_len(cx.context.max_value_len));
     if value.len() > max {
         return Err(CommandError::ValueTooLong { len: value.len() as u64, max }.into());
@@ -150,7 +150,7 @@ fn store(cx: &mut Evaluation<'_>, slot: &Slot, delivery: &DeliveryRecord) -> Eva
     cx.put_record(slot.key().to_buf(), ValueType::String, value, 0)
 }
 
-fn clear(cx: &mut Evaluation<'_>, slot: &Slot) -> Evaluated<()> {
+fn clear(cx: &mut Evaluation<'_>, slot: &DeliverySlot) -> Evaluated<()> {
     if cx.view.stored(slot.key())?.is_some() {
         cx.delete_record(slot.key().to_buf())?;
     }

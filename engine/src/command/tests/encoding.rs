@@ -8,7 +8,7 @@ mod sorted_set;
 mod stream;
 
 use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
-use crate::command::family::delivery::{DeliveryRecord, Slot};
+use crate::command::family::delivery::{DeliveryRecord, DeliverySlot};
 use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::family::list::Side;
 use crate::command::family::string::SubsequenceOutput;
@@ -108,7 +108,7 @@ fn apply_with_chunks() -> Command {
 }
 
 fn delivery() -> [DeliveryCommand; 2] {
-    let slot = Slot(*b"0123456789abcdef");
+    let slot = DeliverySlot(*b"0123456789abcdef");
     [
         DeliveryCommand::Take { keys: keys(), is_kept: vec![true, false], side: Side::Right, slot, names_key: false },
         DeliveryCommand::Return { slot, revision: Revision::from_raw(7), key: key() },

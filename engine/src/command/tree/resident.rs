@@ -22,7 +22,7 @@ const MAX_MEMORY: usize = 32 << 20;
 const SHARDS: usize = 8;
 const MAX_TREES_PER_SHARD: usize = 128;
 
-struct Entry {
+struct ResidentEntry {
     hash: KeyHash,
     tree: Tree,
     memory: usize,
@@ -32,7 +32,7 @@ struct Entry {
 
 #[derive(Default)]
 struct Shard {
-    entries: HashTable<Entry>,
+    entries: HashTable<ResidentEntry>,
     memory: usize,
     uses: u64,
 }
@@ -45,7 +45,7 @@ impl Shard {
     }
 
     /// Adds a tree, and returns those that it displaces: the less recently used half, until the rest fits.
-    fn insert(&mut self, hash: KeyHash, tree: Tree, max_memory: usize) -> Vec<Entry> {
+    fn insert(&mut self, hash: KeyHash, tree: Tree, max_memory: usize) -> Vec<ResidentEntry> {
         let (memory, mut evicted) = (tree.memory(), Vec::new());
         while !self.entries.is_empty()
             && (self.memory + memory > max_memory || self.entries.len() >= MAX_TREES_PER_SHARD)
@@ -57,7 +57,7 @@ impl Shard {
         }
         self.memory += memory;
         self.uses += 1;
-        let entry = Entry { hash, tree, memory, used_at: self.uses };
+        let entry = ResidentEntry { hash, tree, memory, used_at: self.uses };
         self.entries.insert_unique(hash.get(), entry, |entry| entry.hash.get());
         evicted
     }

@@ -2,7 +2,7 @@
 
 use super::{context, options};
 use crate::command::family::database::FEW_KEYS;
-use crate::command::family::delivery::{DROPPED, RETURNED, Slot, confirm};
+use crate::command::family::delivery::{DROPPED, DeliverySlot, RETURNED, confirm};
 use crate::command::family::keyspace::{ExpiryRule, TimeForm};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
 
-const SLOT: Slot = Slot([1; 16]);
+const SLOT: DeliverySlot = DeliverySlot([1; 16]);
 const KEY: Bytes = Bytes::from_static(b"queue");
 
 /// An engine that executes each command at the next instance.

@@ -2,7 +2,7 @@
 
 use super::model::instance;
 use crate::backup::verify::verify;
-use crate::command::family::delivery::Slot;
+use crate::command::family::delivery::DeliverySlot;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry};
 use crate::command::{
@@ -131,7 +131,7 @@ impl Source {
             let entry = IndexEntry { id, len: 8, is_pinned: false }.encode().into();
             source.run(Command::new(Space::SCRIPTS, Put::new(PutMode::Upsert, id.to_vec(), "return 1")));
             source.run(Command::new(Space::SCRIPTS, StringCommand::Append { key: index, bytes: entry }));
-            let (keys, slot) = (vec!["list-0".into()], Slot([round as u8; 16]));
+            let (keys, slot) = (vec!["list-0".into()], DeliverySlot([round as u8; 16]));
             source.run(DeliveryCommand::Take { keys, is_kept: vec![true], side: Side::Left, slot, names_key: false });
             if has_image && round == 1 {
                 source.engine.checkpoints().images().refresh_images(0).unwrap();

@@ -1,7 +1,7 @@
 //! The simulated caches. The page cache writes each populated range as a whole, and data that was written back stays in
 //! the disk's write cache until the next durable write or sync.
 
-use super::{Content, SimDisk};
+use super::{FileData, SimDisk};
 use std::ops::Range;
 
 /// Counters only; what survives a power cut depends solely on syncs.
@@ -25,7 +25,7 @@ impl Cache {
     }
 }
 
-impl Content {
+impl FileData {
     /// Returns whether a range differs from the durable image.
     fn has_changed(&self, range: &Range<u64>) -> bool {
         let mut live = vec![0; (range.end - range.start) as usize];

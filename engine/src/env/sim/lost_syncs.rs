@@ -1,6 +1,6 @@
 //! Lost synced writes: the disk acknowledges a sync, but the data does not survive a power cut.
 
-use super::{Content, FileId, Node, SimDisk, World};
+use super::{FileData, FileId, Node, SimDisk, World};
 use crate::env::map::SharedMemory;
 use rand::RngExt;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ impl World {
         for (id, durable) in then.files {
             if let Ok(memory) = SharedMemory::new(self.max_file_len) {
                 memory.write(0, &durable);
-                self.files.insert(id, Content::new(memory, durable));
+                self.files.insert(id, FileData::new(memory, durable));
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Builds and extends index images on the heap. Only verified bytes get here, so a new file's checksum never covers
 //! damage to the old one.
 
-use super::{Dimensions, Image, ImageHeader, LINE, PLACES, Slot, is_free, pointer_in, set_pointer_in, u32_at};
+use super::{Dimensions, Image, ImageHeader, ImageSlot, LINE, PLACES, is_free, pointer_in, set_pointer_in, u32_at};
 use crate::env::map::PrivateBytes;
 use crate::key::{Generation, SegmentId};
 use crate::segment::Totals;
@@ -65,16 +65,16 @@ impl ImageBuilder {
         self.dimensions.entries
     }
 
-    fn pointer(&self, slot: Slot) -> Pointer {
+    fn pointer(&self, slot: ImageSlot) -> Pointer {
         pointer_in(&self.body[slot.bucket() * LINE..], slot.place())
     }
 
-    fn set(&mut self, slot: Slot, pointer: Pointer) {
+    fn set(&mut self, slot: ImageSlot, pointer: Pointer) {
         set_pointer_in(&mut self.body[slot.bucket() * LINE..], slot.place(), pointer);
     }
 
-    fn sorted_slot(&self, position: usize) -> Slot {
-        Slot(u32_at(&self.body, self.dimensions.sorted_at(position)))
+    fn sorted_slot(&self, position: usize) -> ImageSlot {
+        ImageSlot(u32_at(&self.body, self.dimensions.sorted_at(position)))
     }
 
     /// Returns the record of the key at `position` in key order.
@@ -84,7 +84,7 @@ impl ImageBuilder {
 
     /// Replaces each key's pointer with `other(pointer)`.
     pub fn move_pointers<E>(&mut self, mut other: impl FnMut(Pointer) -> Result<Pointer, E>) -> Result<(), E> {
-        for slot in (0..self.dimensions.buckets() * PLACES).map(|slot| Slot(slot as u32)) {
+        for slot in (0..self.dimensions.buckets() * PLACES).map(|slot| ImageSlot(slot as u32)) {
             let pointer = self.pointer(slot);
             if pointer != Pointer::NONE {
                 self.set(slot, other(pointer)?);
@@ -95,24 +95,24 @@ impl ImageBuilder {
 
     /// Inserts a new key into the first free slot at or after its home bucket. Returns `None` if the next `run`
     /// buckets, or all remaining ones, are full.
-    fn place(&mut self, digest: u32, pointer: Pointer, run: usize) -> Option<Slot> {
+    fn place(&mut self, digest: u32, pointer: Pointer, run: usize) -> Option<ImageSlot> {
         for number in (self.dimensions.home(digest)..self.dimensions.buckets()).take(run) {
             let bucket = &mut self.body[number * LINE..][..LINE];
             if let Some(place) = (0..PLACES).find(|&place| is_free(bucket, place)) {
                 bucket[place] = digest as u8;
                 set_pointer_in(bucket, place, pointer);
                 self.dimensions.entries += 1;
-                return Some(Slot::new(number, place));
+                return Some(ImageSlot::new(number, place));
             }
         }
         None
     }
 
-    fn place_all(&mut self, entries: &[(u32, Pointer)], run: usize) -> Option<Vec<Slot>> {
+    fn place_all(&mut self, entries: &[(u32, Pointer)], run: usize) -> Option<Vec<ImageSlot>> {
         entries.iter().map(|&(digest, pointer)| self.place(digest, pointer, run)).collect()
     }
 
-    fn append_sorted(&mut self, slots: Vec<Slot>) {
+    fn append_sorted(&mut self, slots: Vec<ImageSlot>) {
         assert_eq!(slots.len(), self.len());
         self.body.truncate(self.dimensions.sorted_at(0));
         self.body.extend(slots.iter().flat_map(|slot| slot.0.to_le_bytes()));
@@ -127,7 +127,7 @@ impl ImageBuilder {
         mut digest_of: impl FnMut(Pointer) -> Result<u32, E>,
     ) -> Result<ImageBuilder, E> {
         assert_eq!(positions.len(), added.len());
-        let old: Vec<Slot> = (0..self.len()).map(|position| self.sorted_slot(position)).collect();
+        let old: Vec<ImageSlot> = (0..self.len()).map(|position| self.sorted_slot(position)).collect();
         let entries = self.len() + added.len();
         if entries * 100 <= self.dimensions.home_buckets * PLACES * MAX_LOAD_PERCENT
             && let Some(new) = self.place_all(added, longest_run(entries))

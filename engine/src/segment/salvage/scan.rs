@@ -10,7 +10,7 @@ use crate::files::page::{self, PAGE_LEN};
 use crate::key::{FileId, Generation, Key, KeyBuf, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, SegmentId, ValueType};
 use crate::position::Instance;
 use crate::segment::install::{Place, SEGMENT_MAGIC, SegmentFileHeader};
-use crate::segment::record::{Head, Record, value_checksum};
+use crate::segment::record::{Record, RecordHead, value_checksum};
 use hashbrown::HashMap;
 use std::hash::RandomState;
 use std::io::ErrorKind;
@@ -107,7 +107,7 @@ impl LossyFile {
     }
 
     /// Returns the value of the record at `offset`, if it is intact.
-    pub(super) fn value(&mut self, offset: u64, head: &Head) -> Result<Option<&[u8]>, Fault> {
+    pub(super) fn value(&mut self, offset: u64, head: &RecordHead) -> Result<Option<&[u8]>, Fault> {
         let value = self.load(offset + head.value_offset() as u64, head.value_len as usize)?;
         Ok((value_checksum(value) == head.value_checksum).then_some(value))
     }
@@ -124,7 +124,7 @@ pub(super) struct Indexed {
 /// A record with a readable head and key.
 #[derive(Clone, Copy)]
 pub(super) struct Readable {
-    pub(super) head: Head,
+    pub(super) head: RecordHead,
     pub(super) offset: u64,
     pub(super) has_value: bool,
 }
@@ -175,7 +175,7 @@ impl<'s> Scan<'s> {
     /// Notes the record at `offset`, if there is one, and returns its end.
     fn take(&mut self, offset: u64) -> Result<Option<u64>, Fault> {
         let (file, follows_record) = (self.file.id, self.gaps.last().is_none_or(|gap| gap.end < offset));
-        let read_head = |bytes: &[u8]| Head::read(bytes, file, offset).map(|(head, key)| (head, key.to_buf()));
+        let read_head = |bytes: &[u8]| RecordHead::read(bytes, file, offset).map(|(head, key)| (head, key.to_buf()));
         let bytes = self.file.load(offset, MAX_HEAD_LEN)?;
         let found = read_head(bytes).or_else(|| follows_record.then(|| correct_one_bit(bytes, read_head)).flatten());
         let Some((head, key)) = found.filter(|(head, key)| self.is_possible(offset, head, key.as_key())) else {
@@ -187,7 +187,7 @@ impl<'s> Scan<'s> {
     }
 
     /// Returns whether the segment can have this record at `offset`.
-    fn is_possible(&self, offset: u64, head: &Head, key: Key<'_>) -> bool {
+    fn is_possible(&self, offset: u64, head: &RecordHead, key: Key<'_>) -> bool {
         let Subject { place, id, instance, .. } = self.subject;
         let previous = head.previous.offset();
         let is_in_gap = || {
@@ -208,7 +208,10 @@ impl<'s> Scan<'s> {
 }
 
 /// Finds a head and key that `read_head` accepts, and that differ from `bytes` in one bit.
-fn correct_one_bit(bytes: &[u8], read_head: impl Fn(&[u8]) -> Option<(Head, KeyBuf)>) -> Option<(Head, KeyBuf)> {
+fn correct_one_bit(
+    bytes: &[u8],
+    read_head: impl Fn(&[u8]) -> Option<(RecordHead, KeyBuf)>,
+) -> Option<(RecordHead, KeyBuf)> {
     let mut bytes = bytes.to_vec();
     let claimed = Record::claimed_len(|_, len| bytes.get(..len), 0).map_or(RECORD_HEAD_LEN, |len| len as usize);
     (0..8 * claimed.min(bytes.len())).find_map(|bit| {

@@ -6,7 +6,7 @@ use crate::env::{Disk, Open};
 use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space, ValueType, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::installed::ImageAt;
-use crate::segment::record::Head;
+use crate::segment::record::RecordHead;
 use crate::segment::{Content, Place, Segment, SegmentCut, Totals, compact, refresh_at};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -217,7 +217,7 @@ impl Harness {
             sum.spaces.each[key.space.index()].keys += 1;
             sum.spaces.each[key.space.index()].expiring += u32::from(content.expires_at_ms != 0);
             sum.spaces.trees += u32::from(content.value_type != ValueType::String && value.starts_with(&[1]));
-            let digest = Head::new(key, &content).content_digest(KeyHash::of(key, SEED).get());
+            let digest = RecordHead::new(key, &content).content_digest(KeyHash::of(key, SEED).get());
             Totals {
                 live_records: sum.live_records + 1,
                 live_bytes: sum.live_bytes + record_len(key.name.len(), value.len()),

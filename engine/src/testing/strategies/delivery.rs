@@ -2,7 +2,7 @@
 
 use super::collection::key_with;
 use super::{Step, databases, in_database, list, revision};
-use crate::command::family::delivery::{Slot, confirm};
+use crate::command::family::delivery::{DeliverySlot, confirm};
 use crate::command::family::list::Side;
 use crate::command::{Action, Command, DatabaseCommand, DeliveryCommand, Transaction};
 use crate::position::Revision;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// Generates commands on deliveries, on their lists, and the flushes that they must outlive.
 pub(super) fn command() -> BoxedStrategy<Command> {
-    let slot = || (0..3_u8).prop_map(|number| Slot([number; 16]));
+    let slot = || (0..3_u8).prop_map(|number| DeliverySlot([number; 16]));
     let lists = vec((key_with('l'), weighted(0.9)), 1..4);
     let take = (lists, select(vec![Side::Left, Side::Right]), slot(), any::<bool>()).prop_map(
         |(lists, side, slot, names_key)| {

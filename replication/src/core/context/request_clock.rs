@@ -7,7 +7,7 @@ use crate::constants::timeouts::BUSY_LEASE_TICKS;
 
 /// Counts the ticks that no busy member explains.
 #[derive(Default)]
-pub(crate) struct RequestClock {
+pub(crate) struct RequestTicks {
     now: u64,
     /// The ticks for which the last report of a busy member still holds.
     lease: u64,
@@ -15,7 +15,7 @@ pub(crate) struct RequestClock {
     last_pause: Option<u64>,
 }
 
-impl RequestClock {
+impl RequestTicks {
     /// Returns the counted ticks.
     pub(crate) fn now(&self) -> u64 {
         self.now

@@ -18,14 +18,14 @@ const SLOTS: usize = 4096;
 const RIVAL_PART: u64 = 4;
 
 #[derive(Clone, Copy, Default)]
-struct Slot {
+struct KeyCost {
     digest: u32,
     ns: u64,
 }
 
 /// The replay work of the batches since the last cut.
 pub(crate) struct ReplayEstimate {
-    slots: Vec<Slot>,
+    slots: Vec<KeyCost>,
     /// The batches that access all keys. Those before them do not count: a checkpoint right after a mistaken `FLUSHALL`
     /// would discard the state from which it can be undone.
     barrier_ns: u64,
@@ -34,7 +34,7 @@ pub(crate) struct ReplayEstimate {
 
 impl ReplayEstimate {
     pub(crate) fn new() -> ReplayEstimate {
-        ReplayEstimate { slots: vec![Slot::default(); SLOTS], barrier_ns: 0, hottest_ns: 0 }
+        ReplayEstimate { slots: vec![KeyCost::default(); SLOTS], barrier_ns: 0, hottest_ns: 0 }
     }
 
     /// Adds an executed batch. Each key is charged for all of it, because a payload is decoded as a whole.
@@ -47,9 +47,9 @@ impl ReplayEstimate {
         for (number, digest) in keys.iter().enumerate() {
             let slot = &mut self.slots[digest as usize % SLOTS];
             *slot = match slot.ns.checked_sub(ns / RIVAL_PART) {
-                _ if slot.digest == digest => Slot { digest, ns: slot.ns + ns },
-                Some(ns) => Slot { ns, ..*slot },
-                None => Slot { digest, ns },
+                _ if slot.digest == digest => KeyCost { digest, ns: slot.ns + ns },
+                Some(ns) => KeyCost { ns, ..*slot },
+                None => KeyCost { digest, ns },
             };
             // A read needs only the last of a series of overwrites, but any other batch needs them all.
             if number >= keys.overwritten() && slot.digest == digest {
@@ -97,7 +97,7 @@ impl RecentWork {
 #[cfg(test)]
 mod tests {
     use super::{BATCH_NS, COMMAND_NS, ReplayEstimate, SLOTS};
-    use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
+    use crate::types::header::{AccessKind, BatchId, Content, Digests, Header, KeyDigests};
 
     /// Returns the longest wait after 1,000 batches, in percent of their whole replay.
     fn percent(digests_of: impl Fn(u32) -> Digests) -> u64 {
@@ -111,23 +111,25 @@ mod tests {
     }
 
     /// Returns the `hot` keys, and 500 of 100,000 others.
-    fn keys(batch: u32, hot: &[u32], touch: Touch) -> Digests {
+    fn keys(batch: u32, hot: &[u32], touch: AccessKind) -> Digests {
         let others = (0..500).map(|key| ((batch * 500 + key) % 100_000).wrapping_mul(0x9e37_79b9));
         Digests::Keys(KeyDigests::new(others.chain(hot.iter().copied()).map(|digest| (digest, touch))))
     }
 
     #[test]
     fn finds_hot_keys_among_uniform_writes() {
-        assert_eq!(percent(|batch| keys(batch, &[], Touch::Write)), 0);
-        assert!(percent(|batch| keys(batch, &[7], Touch::Write)) > 90);
-        assert!(percent(|batch| keys(batch, &[7, 7 + SLOTS as u32], Touch::Write)) > 65);
+        assert_eq!(percent(|batch| keys(batch, &[], AccessKind::Write)), 0);
+        assert!(percent(|batch| keys(batch, &[7], AccessKind::Write)) > 90);
+        assert!(percent(|batch| keys(batch, &[7, 7 + SLOTS as u32], AccessKind::Write)) > 65);
     }
 
     #[test]
     fn overwrites_count_once_a_batch_depends_on_them() {
-        let overwrite = |batch| keys(batch, &[7], Touch::Overwrite);
+        let overwrite = |batch| keys(batch, &[7], AccessKind::Overwrite);
         assert_eq!(percent(overwrite), 0);
-        assert!(percent(|batch| if batch == 999 { keys(batch, &[7], Touch::Write) } else { overwrite(batch) }) > 90);
+        assert!(
+            percent(|batch| if batch == 999 { keys(batch, &[7], AccessKind::Write) } else { overwrite(batch) }) > 90
+        );
         assert_eq!(percent(|batch| if batch >= 500 { Digests::Everything } else { overwrite(batch) }), 50);
     }
 }

@@ -68,7 +68,7 @@ pub(crate) struct Slice<'e> {
 type Taken = (Vec<LocalCommand>, Option<Waiter>);
 
 /// A batch of commands in the backlog.
-struct Batch<'h> {
+struct BacklogBatch<'h> {
     instance: Instance,
     header: &'h Header,
     /// The WAL position of its payload at delivery.
@@ -152,7 +152,7 @@ impl Execution {
             match next.content.clone() {
                 DeliveredContent::Header { header, payload } => {
                     bytes = header.payload_len() as usize;
-                    let batch = Batch { instance, header: &header, payload };
+                    let batch = BacklogBatch { instance, header: &header, payload };
                     if self.progress.ids.verdict(&header.id) == Verdict::Skip {
                         self.progress.deliver(instance, &header);
                         ordering.payloads.forget(&header.id);
@@ -213,7 +213,7 @@ impl Execution {
         &mut self,
         cx: &mut Context,
         ordering: &mut Ordering,
-        batch: &Batch<'_>,
+        batch: &BacklogBatch<'_>,
         reader: &mut BodyReader<'_>,
     ) -> Result<bool, Fault> {
         let mut current = match self.current.take() {
@@ -244,7 +244,7 @@ impl Execution {
 
     /// Returns whether a batch may begin, rather than wait for compaction (S6).
     #[inline]
-    fn has_space_for(&mut self, cx: &Context, ordering: &Ordering, batch: &Batch<'_>) -> bool {
+    fn has_space_for(&mut self, cx: &Context, ordering: &Ordering, batch: &BacklogBatch<'_>) -> bool {
         let max_written = batch.header.max_written();
         if self.space.take(cx, max_written) {
             return true;
@@ -259,11 +259,11 @@ impl Execution {
         &mut self,
         cx: &mut Context,
         ordering: &mut Ordering,
-        batch: &Batch<'_>,
+        batch: &BacklogBatch<'_>,
         part: &mut PartialBatch,
         reader: &mut BodyReader<'_>,
     ) -> Result<bool, Fault> {
-        let Batch { instance, header, payload } = *batch;
+        let BacklogBatch { instance, header, payload } = *batch;
         if !part.is_whole() {
             if part.loaded().is_none() {
                 let Some((loaded, is_own)) = Loaded::read(cx, ordering, instance, header, payload, reader)? else {
@@ -313,10 +313,10 @@ impl Execution {
         &mut self,
         cx: &Context,
         ordering: &mut Ordering,
-        batch: &Batch<'_>,
+        batch: &BacklogBatch<'_>,
         reader: &mut BodyReader<'_>,
     ) -> Result<Option<Taken>, Fault> {
-        let Batch { instance, header, payload } = *batch;
+        let BacklogBatch { instance, header, payload } = *batch;
         if let Some(own) = ordering.batches.take(&header.id) {
             return Ok(Some(own.into_parts()));
         }
@@ -392,7 +392,7 @@ impl Execution {
             if is_begun || instance > durable || ahead.ids.verdict(&header.id) == Verdict::Skip {
                 break;
             }
-            let batch = Batch { instance, header: &header, payload };
+            let batch = BacklogBatch { instance, header: &header, payload };
             let has_space = match index {
                 0 => self.has_space_for(cx, ordering, &batch),
                 _ => self.space.take(cx, header.max_written()) || self.last_out_of_order > self.executed(),
@@ -405,7 +405,7 @@ impl Execution {
             count += commands.len() as u64;
             bytes += long_commands_len(&commands).max(payload_len as usize);
             self.workers.submit(
-                pool::Work { instance, time_ms, commands, is_awaited: waiter.is_some() },
+                pool::OwnedWork { instance, time_ms, commands, is_awaited: waiter.is_some() },
                 header,
                 waiter,
             );

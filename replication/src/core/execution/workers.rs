@@ -4,7 +4,7 @@ use crate::core::context::output::PendingReply;
 use crate::core::ordering::batches::Waiter;
 use crate::parallelizer::driver::ParallelExecutor;
 use crate::parallelizer::pool::Done;
-use crate::parallelizer::pool::Work;
+use crate::parallelizer::pool::OwnedWork;
 use crate::types::header::Header;
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
@@ -62,7 +62,7 @@ impl WorkerPool {
         self.executor.iter_mut().for_each(|executor| executor.announce(commands));
     }
 
-    pub(super) fn submit(&mut self, work: Work, header: Arc<Header>, waiter: Option<Waiter>) {
+    pub(super) fn submit(&mut self, work: OwnedWork, header: Arc<Header>, waiter: Option<Waiter>) {
         let Some(executor) = &mut self.executor else { unreachable!("batches are submitted only to an existing pool") };
         self.in_flight.push_back(InFlight { instance: work.instance, header, commands: work.commands.len(), waiter });
         executor.submit(work);

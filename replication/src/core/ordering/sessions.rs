@@ -4,7 +4,7 @@
 //! Otherwise the leader would send all the missed headers, only for a fast-forward to discard them.
 
 use super::Ordering;
-use crate::core::peers::{Peers, Session};
+use crate::core::peers::{Peers, SessionInfo};
 use crate::paxos::{Envelope, Event, ReplicaId, SessionNumber};
 
 /// A session that is hidden from Paxos, and the messages received in it.
@@ -33,7 +33,7 @@ impl Ordering {
 
     /// Takes all sessions back from Paxos, which must not have exchanged anything in them.
     pub(crate) fn hold_sessions(&mut self, peers: &Peers) {
-        for (peer, Session { number: session, incarnation, .. }) in peers.sessions() {
+        for (peer, SessionInfo { number: session, incarnation, .. }) in peers.sessions() {
             self.paxos.handle(Event::Disconnected { peer, session });
             self.open_session(peer, session, incarnation, true);
         }

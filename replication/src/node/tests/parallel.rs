@@ -6,7 +6,7 @@ use crate::node::{ReadBatch, ReadView};
 use crate::parallelizer::Kind;
 use crate::parallelizer::driver::simulated::Simulated;
 use crate::parallelizer::driver::{OnEngine, ParallelExecutor};
-use crate::parallelizer::pool::{Done, Options, Pool, Work};
+use crate::parallelizer::pool::{Done, Options, OwnedWork, Pool};
 use parking_lot::Mutex;
 use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{Command, ListCommand, Reply, StringCommand};
@@ -88,7 +88,7 @@ fn workers_replay_fewer_commands_with_clients() {
 struct Stuck(usize);
 
 impl ParallelExecutor for Stuck {
-    fn submit(&mut self, _work: Work) {
+    fn submit(&mut self, _work: OwnedWork) {
         self.0 += 1;
     }
 
@@ -162,7 +162,7 @@ fn batch_with_hot_collections_uses_the_workers() {
         LocalCommand::ordered(ListCommand::One { key: format!("list {}", number / 100).into(), operation }.into())
     };
     let (commands, mut done) = ((0..300).map(push).collect(), Vec::new());
-    let work = Work { instance: Instance::new(100).unwrap(), time_ms: 0, commands, is_awaited: true };
+    let work = OwnedWork { instance: Instance::new(100).unwrap(), time_ms: 0, commands, is_awaited: true };
     pool.submit(work, |key| engine.store().hash(key));
     pool.join(&mut done).unwrap();
     assert_eq!(done[0].replies, Vec::from_iter((0..300).map(|number| Reply::Integer(number % 100 + 1))));

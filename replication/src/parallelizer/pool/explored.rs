@@ -2,7 +2,7 @@
 //! against shuttle's lock and condition variable, which can switch threads at every synchronization point. A lost
 //! wake-up shows as a deadlock.
 
-use super::{Batch, Done, Work, learn_cost};
+use super::{Done, OwnedWork, SharedBatch, learn_cost};
 
 mod sync {
     pub(super) use shuttle::sync::{Condvar, Mutex, MutexGuard};
@@ -94,12 +94,12 @@ impl Case {
         self.batches += 1;
         let instance = Instance::new(self.batches).unwrap();
         let local = |command: &Command| LocalCommand::ordered(command.clone());
-        let work = Work { instance, time_ms: 0, commands: commands.iter().map(local).collect(), is_awaited: true };
+        let work = OwnedWork { instance, time_ms: 0, commands: commands.iter().map(local).collect(), is_awaited: true };
         let mut footprints = Footprints::of(commands, |key| KeyHash::of(key, 1));
         if let Some(finder) = &mut self.finder {
             finder.find(&mut footprints);
         }
-        self.work_queue.submit(Batch::new(work, Vec::new()), &footprints);
+        self.work_queue.submit(SharedBatch::new(work, Vec::new()), &footprints);
     }
 
     /// Works alongside the threads until all batches are done. Calls `stalled` at each stall.

@@ -1,6 +1,6 @@
 //! Tests the pool with real threads against sequential execution.
 
-use super::{Done, Options, Pool, Work, breadth, learn_cost};
+use super::{Done, Options, OwnedWork, Pool, breadth, learn_cost};
 use crate::batch::LocalCommand;
 use crate::parallelizer::Kind;
 use crate::parallelizer::work::{self, Executor, execute_in_order};
@@ -108,8 +108,8 @@ fn command(random: &mut StdRng) -> LocalCommand {
     LocalCommand { command, is_ordered, stopwatch: None }
 }
 
-fn work(instance: u64, commands: Vec<LocalCommand>) -> Work {
-    Work { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true }
+fn work(instance: u64, commands: Vec<LocalCommand>) -> OwnedWork {
+    OwnedWork { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true }
 }
 
 fn hash(key: Key<'_>) -> KeyHash {
@@ -339,7 +339,7 @@ fn unawaited_long_replies_are_dropped() {
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);
         bench.submit(1, long.clone());
-        bench.pool.submit(Work { is_awaited: false, ..work(2, long.clone()) }, hash);
+        bench.pool.submit(OwnedWork { is_awaited: false, ..work(2, long.clone()) }, hash);
         let are_lost: Vec<bool> = bench.join().0.iter().map(|done| done.replies[0].is_failure()).collect();
         assert_eq!((are_lost, bench.map.executed.load(Ordering::SeqCst)), (vec![false, true], 2));
     }

@@ -10,7 +10,7 @@
 //! sleeping workers are woken.
 
 use super::sync::{Condvar, Mutex, MutexGuard, now_ns};
-use super::{Batch, Done, learn_cost};
+use super::{Done, SharedBatch, learn_cost};
 use crate::parallelizer::work::Executor;
 use crate::parallelizer::{self, BatchNumber, Footprints, Parallelizer, Unit};
 use skink_engine::error::Fault;
@@ -30,7 +30,7 @@ const TAKE_ALONE_NS: u64 = 10_000;
 /// A unit held by a worker.
 pub(super) struct HeldUnit {
     unit: Unit,
-    batch: Arc<Batch>,
+    batch: Arc<SharedBatch>,
 }
 
 impl HeldUnit {
@@ -48,15 +48,15 @@ impl HeldUnit {
 }
 
 /// A batch that has not been drained yet.
-struct Slot {
+struct QueuedBatch {
     number: BatchNumber,
-    batch: Arc<Batch>,
+    batch: Arc<SharedBatch>,
     /// The number of incomplete commands.
     left: usize,
 }
 
-impl Slot {
-    fn of(slots: &mut VecDeque<Slot>, number: BatchNumber) -> &mut Slot {
+impl QueuedBatch {
+    fn of(slots: &mut VecDeque<QueuedBatch>, number: BatchNumber) -> &mut QueuedBatch {
         let place = slots.partition_point(|slot| slot.number < number);
         match slots.get_mut(place) {
             Some(slot) if slot.number == number => slot,
@@ -68,7 +68,7 @@ impl Slot {
 struct State {
     parallelizer: Box<dyn Parallelizer>,
     /// Sorted by batch number.
-    slots: VecDeque<Slot>,
+    slots: VecDeque<QueuedBatch>,
     /// The number of slots with incomplete commands.
     undone: usize,
     /// Units for the next worker that takes the lock.
@@ -157,7 +157,7 @@ impl State {
     fn begin(&mut self, worker: usize, most: usize, units: &mut VecDeque<HeldUnit>) {
         for unit in parallelizer::take(&mut *self.parallelizer, worker, most) {
             self.begun += unit.commands().len();
-            let batch = Arc::clone(&Slot::of(&mut self.slots, unit.batch()).batch);
+            let batch = Arc::clone(&QueuedBatch::of(&mut self.slots, unit.batch()).batch);
             units.push_back(HeldUnit { unit, batch });
         }
     }
@@ -209,7 +209,7 @@ impl State {
         // Drop this reference before the last command counts as complete, so that the slot then holds the only one.
         drop(batch);
         let count = unit.commands().len();
-        let slot = Slot::of(&mut self.slots, unit.batch());
+        let slot = QueuedBatch::of(&mut self.slots, unit.batch());
         slot.left -= count;
         self.undone -= usize::from(slot.left == 0);
         self.begun -= count;
@@ -274,12 +274,12 @@ impl WorkQueue {
     }
 
     /// Submits a batch, which may already be partly executed.
-    pub(super) fn submit(&self, batch: Batch, footprints: &Footprints) {
+    pub(super) fn submit(&self, batch: SharedBatch, footprints: &Footprints) {
         let number = BatchNumber::new(batch.work.instance.get());
         let left = footprints.len();
         let mut state = self.lock();
         assert!(state.slots.back().is_none_or(|last| last.number < number), "E1: batches come in their order");
-        state.slots.push_back(Slot { number, batch: Arc::new(batch), left });
+        state.slots.push_back(QueuedBatch { number, batch: Arc::new(batch), left });
         if left == 0 || state.has_failed {
             return;
         }

@@ -1,7 +1,7 @@
 //! Rules 1 to 5: checkpoints replacing old entries on donors, followers and leaders.
 
 use super::cluster::{Cluster, LARGE, at, replica};
-use crate::paxos::admission::{AdmissionState, Fit, Role, Verdict};
+use crate::paxos::admission::{AdmissionState, Fit, MessageVerdict, Role};
 use crate::paxos::recovery::RecoveryError;
 use crate::paxos::{
     Ballot, CheckpointMetadata, DurableState, Effect, Leadership, Message, Options, OrderingFrame, Recovery, Request,
@@ -237,9 +237,9 @@ fn promise_with_gap_waits_for_other_quorum() {
         let (accepted_round, decided, accepted) = (Ballot::new(4, replica(2)), at(6), at(6));
         view.judge(&Message::Promise { ballot: promise, accepted_round, decided, accepted, sync: Some(sync) })
     };
-    assert_eq!(judged(Rules::default(), false), Verdict::NeedsCheckpoint(at(6)));
-    assert_eq!(judged(Rules::default(), true), Verdict::HandOver);
-    assert_eq!(judged(Rules::without(&[Rule::ReleaseGap]), true), Verdict::NeedsCheckpoint(at(6)));
+    assert_eq!(judged(Rules::default(), false), MessageVerdict::NeedsCheckpoint(at(6)));
+    assert_eq!(judged(Rules::default(), true), MessageVerdict::HandOver);
+    assert_eq!(judged(Rules::without(&[Rule::ReleaseGap]), true), MessageVerdict::NeedsCheckpoint(at(6)));
 }
 
 #[test]

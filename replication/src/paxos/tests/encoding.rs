@@ -6,7 +6,7 @@ use crate::paxos::{
     Ballot, Barrier, Entry, Envelope, Heartbeat, Message, MessageError, OrderingFrame, ReadId, Sequence, SessionNumber,
     Sign, StopSign, Suffix, Sync,
 };
-use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
+use crate::types::header::{AccessKind, BatchId, Content, Digests, Header, KeyDigests};
 use crate::types::wire::WireVersion;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use skink_engine::command::Access;
@@ -146,7 +146,7 @@ fn frames_match_golden_bytes_and_other_versions_are_refused() {
     let payloads = vec![(batch(3), LogPosition::new(4096)), (batch(300), LogPosition::new(1 << 33))];
     let full = OrderingFrame { suffix, payloads, ..frame() };
     let last = OrderingFrame { stop_sign: Some(stop_sign), suffix: None, payloads: Vec::new(), ..frame() };
-    let keys = KeyDigests::new([(7, Touch::Read), (8, Touch::Write), (9, Touch::Overwrite)]);
+    let keys = KeyDigests::new([(7, AccessKind::Read), (8, AccessKind::Write), (9, AccessKind::Overwrite)]);
     let content = Content::Commands { payload_len: 300, payload_crc: 1, max_written: 0, digests: Digests::Keys(keys) };
     let entries = vec![Entry::Header(Arc::new(Header { id: batch(3), time_ms: 1, content }))];
     let overwriting = OrderingFrame { suffix: Some(Suffix { after: at(3), entries }), ..frame() };

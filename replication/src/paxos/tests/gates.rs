@@ -1,10 +1,11 @@
 //! Rules 2 and 6 to 10: the gates that hold inbound messages for payloads and outbound messages for the WAL.
 
 use super::cluster::{Cluster, LARGE, at, batch, header, replica};
-use crate::paxos::admission::{AdmissionState, Role, Verdict};
+use crate::paxos::admission::{AdmissionState, MessageVerdict, Role};
 use crate::paxos::state::LogState;
 use crate::paxos::{
-    Ballot, DurableState, Effect, Entry, Event, Gate, Message, Options, Refusal, Request, Rule, Rules, Sequence, Sync,
+    Ballot, DurableState, Effect, Entry, Event, Gate, Message, Options, PaxosRefusal, Request, Rule, Rules, Sequence,
+    Sync,
 };
 use crate::types::header::{Content, Digests, Header};
 
@@ -77,16 +78,20 @@ fn syncs_and_promises_wait_for_needed_payloads() {
     let accept = |decided| Message::AcceptSync { ballot, sequence, decided: at(decided), sync: sync.clone() };
     let promise =
         Message::Promise { ballot, accepted_round: ballot, decided: at(3), accepted: at(5), sync: Some(sync.clone()) };
-    let both = Verdict::NeedsPayloads(vec![(batch(1), at(4)), (batch(2), at(5))]);
+    let both = MessageVerdict::NeedsPayloads(vec![(batch(1), at(4)), (batch(2), at(5))]);
     let all = Rules::default();
     assert_eq!(judge(false, false, all, &accept(3)), both);
-    assert_eq!(judge(false, false, all, &accept(4)), Verdict::NeedsPayloads(vec![(batch(2), at(5))]), "4 is decided");
-    assert_eq!(judge(false, true, all, &accept(3)), Verdict::HandOver, "it is ignored");
+    assert_eq!(
+        judge(false, false, all, &accept(4)),
+        MessageVerdict::NeedsPayloads(vec![(batch(2), at(5))]),
+        "4 is decided"
+    );
+    assert_eq!(judge(false, true, all, &accept(3)), MessageVerdict::HandOver, "it is ignored");
     assert_eq!(judge(true, false, all, &promise), both);
-    assert_eq!(judge(true, true, all, &promise), Verdict::HandOver, "the sync in it is ignored");
+    assert_eq!(judge(true, true, all, &promise), MessageVerdict::HandOver, "the sync in it is ignored");
     let without = |rule| Rules::without(&[rule]);
-    assert_eq!(judge(false, false, without(Rule::PayloadsBeforeSync), &accept(3)), Verdict::HandOver);
-    assert_eq!(judge(true, false, without(Rule::PayloadsBeforePromise), &promise), Verdict::HandOver);
+    assert_eq!(judge(false, false, without(Rule::PayloadsBeforeSync), &accept(3)), MessageVerdict::HandOver);
+    assert_eq!(judge(true, false, without(Rule::PayloadsBeforePromise), &promise), MessageVerdict::HandOver);
 }
 
 #[test]
@@ -327,11 +332,11 @@ fn proposal_requires_leader_payload_and_capacity() {
     assert_eq!(
         refused(&mut cluster, 0).into_iter().filter(|it| matches!(it, Effect::Refuse { .. })).collect::<Vec<_>>(),
         [
-            Effect::Refuse { id: batch(1), refusal: Refusal::PayloadMissing },
-            Effect::Refuse { id: batch(4), refusal: Refusal::Busy },
+            Effect::Refuse { id: batch(1), refusal: PaxosRefusal::PayloadMissing },
+            Effect::Refuse { id: batch(4), refusal: PaxosRefusal::Busy },
         ]
     );
-    let not_leader = Effect::Refuse { id: batch(1), refusal: Refusal::NotLeader(Some(replica(0))) };
+    let not_leader = Effect::Refuse { id: batch(1), refusal: PaxosRefusal::NotLeader(Some(replica(0))) };
     assert!(refused(&mut cluster, 1).contains(&not_leader));
     cluster.settle(&ALL);
     ALL.iter().for_each(|index| (2..=3).for_each(|sequence| cluster.store(*index, sequence)));

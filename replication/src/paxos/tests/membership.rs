@@ -279,7 +279,8 @@ fn stop_sign_is_last_entry() {
     }
     cluster.store(0, 2);
     cluster.propose(0, 2);
-    let is_ending = |effect: &Effect| matches!(effect, Effect::Refuse { refusal: crate::paxos::Refusal::Ending, .. });
+    let is_ending =
+        |effect: &Effect| matches!(effect, Effect::Refuse { refusal: crate::paxos::PaxosRefusal::Ending, .. });
     assert!(cluster.has_effect(0, is_ending));
     // The stop sign survives a crash.
     cluster.restart(1, None, None);

@@ -13,19 +13,19 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Among {
     All,
-    /// Batches that do more than [overwrite](crate::types::header::Touch::Overwrite) the key. They conflict with every
-    /// other access to it.
+    /// Batches that do more than [overwrite](crate::types::header::AccessKind::Overwrite) the key. They conflict with
+    /// every other access to it.
     Ordered,
 }
 
 /// The last batches that access a key, as distances from a reference instance; 0 means none.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Link {
+pub(super) struct AccessLink {
     pub(super) all: u32,
     pub(super) ordered: u32,
 }
 
-impl Link {
+impl AccessLink {
     pub(super) fn among(self, among: Among) -> Option<u64> {
         let distance = if among == Among::All { self.all } else { self.ordered };
         (distance > 0).then_some(u64::from(distance))
@@ -38,7 +38,7 @@ pub(super) enum AccessSet {
     Nothing,
     /// Specific keys. Once indexed, holds for each key the distance back to the previous batches that access it. Links
     /// may skip executed overwrites.
-    Keys(Box<[Cell<Link>]>),
+    Keys(Box<[Cell<AccessLink>]>),
     /// A barrier: all later batches must wait for this one.
     Everything,
 }
@@ -128,7 +128,7 @@ impl LogEntry {
     }
 
     /// Returns one link per key, or nothing until the batch is indexed.
-    pub(super) fn links(&self) -> &[Cell<Link>] {
+    pub(super) fn links(&self) -> &[Cell<AccessLink>] {
         if let AccessSet::Keys(links) = &self.touches { links } else { &[] }
     }
 

@@ -6,7 +6,7 @@ use crate::core::context::output::{ReadKey, ReadSet};
 use crate::core::execution::partial_batch::{LocalReads, PartialBatch};
 use crate::paxos::{CycleNumber, Delivered, DeliveredContent, ReplicaId, StopSign};
 use crate::types::deduplication::IdWindow;
-use crate::types::header::{BatchId, Content, Digests, Header, KeyDigests, Touch};
+use crate::types::header::{AccessKind, BatchId, Content, Digests, Header, KeyDigests};
 use proptest::prelude::*;
 use skink_engine::command::Access;
 use skink_engine::key::{Key, KeyHash};
@@ -122,7 +122,7 @@ fn settled_batches_are_not_awaited() {
 #[test]
 fn executed_overwrites_are_traversed_once() {
     let mut planning = Planning::default();
-    (0..100).for_each(|_| planning.batch(Digests::Keys(KeyDigests::new([(1, Touch::Overwrite)]))));
+    (0..100).for_each(|_| planning.batch(Digests::Keys(KeyDigests::new([(1, AccessKind::Overwrite)]))));
     assert_eq!(planning.dependency_log.awaited(&read_key(1), at(100), |_| at(100)), Some(at(100)));
     (3..=100).for_each(|instance| planning.settle(instance, 1));
     assert_eq!(planning.dependency_log.awaited(&read_key(1), at(100), |_| at(100)), None);
@@ -134,7 +134,7 @@ fn executed_overwrites_are_traversed_once() {
 fn searches_are_cached_and_budgeted() {
     let mut planning = Planning { is_lazy: true, ..Planning::default() };
     let overwrites =
-        |first: u32| Digests::Keys(KeyDigests::new((first..first + 50).map(|key| (key, Touch::Overwrite))));
+        |first: u32| Digests::Keys(KeyDigests::new((first..first + 50).map(|key| (key, AccessKind::Overwrite))));
     (0..1000).for_each(|number| planning.batch(overwrites(50 * number)));
     assert_eq!(
         (planning.dependency_log.last_conflict(at(1000), 49_999), planning.dependency_log.searched.get()),
@@ -243,7 +243,8 @@ proptest! {
     ) {
         let mut planning = Planning { is_lazy: true, ..Planning::default() };
         for (digest, overwrites) in &batches {
-            planning.batch(Digests::Keys(KeyDigests::new([(*digest, if *overwrites { Touch::Overwrite } else { Touch::Write })])));
+            let kind = if *overwrites { AccessKind::Overwrite } else { AccessKind::Write };
+            planning.batch(Digests::Keys(KeyDigests::new([(*digest, kind)])));
         }
         // Search now, so that results are cached from before indexing and execution advance.
         let search = |planning: &Planning| {

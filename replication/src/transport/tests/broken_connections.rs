@@ -1,7 +1,7 @@
 //! Tests of connections that break, corrupt data or go silent.
 
 use super::cluster::{Member, options, pair, pair_with, plaintext, replica, tapped, until};
-use super::tap::{Link, Tap};
+use super::tap::{Tap, TappedLink};
 use crate::paxos::SessionNumber;
 use crate::transport::{Channel, ChannelLimits, TransportEvent, TransportOptions};
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn session_ends_when_any_connection_breaks() {
 }
 
 /// Finds the link that carries a channel from replica 2 to replica 1, by sending a message over it.
-fn link_of<'t>(one: &mut Member, two: &mut Member, tap: &'t mut Tap, channel: Channel) -> &'t mut Link {
+fn link_of<'t>(one: &mut Member, two: &mut Member, tap: &'t mut Tap, channel: Channel) -> &'t mut TappedLink {
     let lens: Vec<usize> = tap.links.iter().map(|link| link.there.recorded.len()).collect();
     let body = vec![7; 4000];
     two.send(1, channel, &body);
@@ -75,7 +75,7 @@ fn truncated_message_is_not_delivered() {
         tap.step();
         tap.links.iter().any(|link| link.there.recorded.len() > 1 << 20)
     });
-    tap.links.iter_mut().for_each(Link::cut);
+    tap.links.iter_mut().for_each(TappedLink::cut);
     until_later(&mut one, &mut two, &mut tap, old);
     assert_eq!(one.bodies(2, Channel::Payload).len(), 1);
     assert_eq!(two.transport.backlog(replica(1), Channel::Payload), 0, "the rest is dropped with its session");

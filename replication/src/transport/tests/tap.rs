@@ -17,7 +17,7 @@ pub(super) struct Way {
 }
 
 /// A forwarded connection. Links are stored in the order in which they were dialed.
-pub(super) struct Link {
+pub(super) struct TappedLink {
     near: TcpStream,
     far: TcpStream,
     /// The direction from the dialer to the acceptor.
@@ -25,7 +25,7 @@ pub(super) struct Link {
     pub(super) back: Way,
 }
 
-impl Link {
+impl TappedLink {
     /// Breaks the connection.
     pub(super) fn cut(&mut self) {
         // It may be broken already.
@@ -37,7 +37,7 @@ impl Link {
 pub(super) struct Tap {
     listener: TcpListener,
     to: SocketAddr,
-    pub(super) links: Vec<Link>,
+    pub(super) links: Vec<TappedLink>,
 }
 
 impl Tap {
@@ -59,9 +59,9 @@ impl Tap {
                 socket.set_nonblocking(true).unwrap();
                 socket.set_nodelay(true).unwrap();
             }
-            self.links.push(Link { near, far, there: Way::default(), back: Way::default() });
+            self.links.push(TappedLink { near, far, there: Way::default(), back: Way::default() });
         }
-        for Link { near, far, there, back } in &mut self.links {
+        for TappedLink { near, far, there, back } in &mut self.links {
             there.step(near, far);
             back.step(far, near);
         }

@@ -46,7 +46,7 @@ impl<'de> Deserialize<'de> for Encoded {
 
 /// How a batch accesses a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Touch {
+pub enum AccessKind {
     /// Only [blind](skink_engine::command::Command::is_blind) commands access the key. They can run in any order,
     /// because a superseded one [changes nothing](skink_engine::engine::Store::note_ahead).
     Overwrite,
@@ -56,11 +56,11 @@ pub enum Touch {
     Read,
 }
 
-impl From<Access> for Touch {
-    fn from(access: Access) -> Touch {
+impl From<Access> for AccessKind {
+    fn from(access: Access) -> AccessKind {
         match access {
-            Access::Write => Touch::Write,
-            Access::Read => Touch::Read,
+            Access::Write => AccessKind::Write,
+            Access::Read => AccessKind::Read,
         }
     }
 }
@@ -81,18 +81,18 @@ pub(super) struct Parts<'k>(u32, Cow<'k, Encoded>);
 
 impl KeyDigests {
     /// Builds the set from `(digest, access)` pairs. A key with different kinds of access counts as written.
-    pub fn new(touches: impl IntoIterator<Item = (u32, impl Into<Touch>)>) -> KeyDigests {
-        let mut touches: Vec<(u32, Touch)> =
+    pub fn new(touches: impl IntoIterator<Item = (u32, impl Into<AccessKind>)>) -> KeyDigests {
+        let mut touches: Vec<(u32, AccessKind)> =
             touches.into_iter().map(|(digest, touch)| (digest, touch.into())).collect();
         touches.sort_unstable_by_key(|(digest, _)| *digest);
         touches.dedup_by(|(digest, touch), (first, kept)| {
             if digest == first && touch != kept {
-                *kept = Touch::Write;
+                *kept = AccessKind::Write;
             }
             digest == first
         });
         let mut bytes = Vec::with_capacity(4 * touches.len());
-        let [overwritten, written, _] = [Touch::Overwrite, Touch::Write, Touch::Read].map(|wanted| {
+        let [overwritten, written, _] = [AccessKind::Overwrite, AccessKind::Write, AccessKind::Read].map(|wanted| {
             let digests = touches.iter().filter(|(_, touch)| *touch == wanted);
             digests.for_each(|(digest, _)| bytes.extend_from_slice(&digest.to_le_bytes()));
             (bytes.len() / 4) as u32
@@ -132,7 +132,7 @@ impl KeyDigests {
         self.len() == 0
     }
 
-    /// Returns the number of [overwritten](Touch::Overwrite) keys, which have the lowest indexes.
+    /// Returns the number of [overwritten](AccessKind::Overwrite) keys, which have the lowest indexes.
     pub fn overwritten(&self) -> usize {
         self.overwritten as usize
     }
@@ -191,14 +191,14 @@ fn narrow(digest: u32, digests: &[[u8; 4]]) -> Range<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{KeyDigests, Touch};
+    use super::{AccessKind, KeyDigests};
     use crate::types::header::Digests;
     use proptest::collection::vec;
     use proptest::prelude::{any, prop_assert_eq, proptest};
     use proptest::sample::select;
     use std::collections::BTreeMap;
 
-    const TOUCHES: [Touch; 3] = [Touch::Overwrite, Touch::Write, Touch::Read];
+    const TOUCHES: [AccessKind; 3] = [AccessKind::Overwrite, AccessKind::Write, AccessKind::Read];
 
     proptest! {
         #[test]
@@ -210,13 +210,13 @@ mod tests {
             let mut expected = BTreeMap::new();
             for (digest, touch) in touches.clone() {
                 if *expected.entry(digest).or_insert(touch) != touch {
-                    expected.insert(digest, Touch::Write);
+                    expected.insert(digest, AccessKind::Write);
                 }
             }
             let keys = KeyDigests::new(touches);
             let with = |wanted| expected.iter().filter(move |(_, touch)| **touch == wanted).map(|(digest, _)| *digest);
             prop_assert_eq!(keys.iter().collect::<Vec<u32>>(), TOUCHES.into_iter().flat_map(with).collect::<Vec<u32>>());
-            prop_assert_eq!(keys.overwritten(), with(Touch::Overwrite).count());
+            prop_assert_eq!(keys.overwritten(), with(AccessKind::Overwrite).count());
             for (number, digest) in keys.iter().enumerate() {
                 prop_assert_eq!((keys.number(digest), keys.get(number)), (Some(number), Some(digest)));
                 prop_assert_eq!(keys.number_unless_overwritten(digest), (number >= keys.overwritten()).then_some(number));

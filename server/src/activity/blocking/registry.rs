@@ -67,21 +67,21 @@ impl Queue {
         self.claimed -= self.claims.remove(&ticket).unwrap_or(0);
     }
 
-    fn signal_first(&self, waiters: &mut HashMap<u64, Entry>, signal: Signal) {
+    fn signal_first(&self, waiters: &mut HashMap<u64, WaiterEntry>, signal: Signal) {
         if let Some(first) = self.waiting.keys().next().and_then(|ticket| waiters.get_mut(ticket)) {
             first.signal(signal);
         }
     }
 }
 
-struct Entry {
+struct WaiterEntry {
     client: u64,
     needs_quorum: bool,
     signal: Option<Signal>,
     waker: Option<Waker>,
 }
 
-impl Entry {
+impl WaiterEntry {
     fn signal(&mut self, signal: Signal) {
         self.signal = self.signal.max(Some(signal));
         if let Some(waker) = self.waker.take() {
@@ -96,7 +96,7 @@ pub(crate) struct Registry {
     changes: Arc<ChangeFeed>,
     queues: HashMap<KeyBuf, HashMap<Class, Queue>>,
     /// By ticket number.
-    waiters: HashMap<u64, Entry>,
+    waiters: HashMap<u64, WaiterEntry>,
     last_ticket: u64,
 }
 
@@ -128,7 +128,8 @@ impl Registry {
 
     /// Handles `CLIENT UNBLOCK`, and returns whether the client was waiting.
     pub(crate) fn unblock(&mut self, client: u64, with_error: bool) -> bool {
-        let is_blocked = |entry: &&mut Entry| entry.client == client && !entry.signal.is_some_and(Signal::is_release);
+        let is_blocked =
+            |entry: &&mut WaiterEntry| entry.client == client && !entry.signal.is_some_and(Signal::is_release);
         let Some(entry) = self.waiters.values_mut().find(is_blocked) else { return false };
         entry.signal(Signal::Unblocked { with_error });
         true
@@ -180,7 +181,7 @@ impl Ticket {
         let registry = &mut *shared.lock();
         registry.last_ticket += 1;
         let number = registry.last_ticket;
-        registry.waiters.insert(number, Entry { client, needs_quorum, signal: None, waker: None });
+        registry.waiters.insert(number, WaiterEntry { client, needs_quorum, signal: None, waker: None });
         for key in &keys {
             let queues = registry.queues.entry(key.clone()).or_default();
             if queues.is_empty() {

@@ -1,7 +1,7 @@
 //! Runs waiters against a state in memory, with control over the order of all steps.
 
 use super::registry::{Registry, Signal};
-use super::waiter::{Events, Step, Waiter};
+use super::waiter::{Events, Waiter, WaiterStep};
 use crate::redis::{self, Request, Shape};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
@@ -141,9 +141,9 @@ impl World {
             let read =
                 |probe: &Command| Some(self.stale.as_ref().unwrap_or(&self.state).evaluate(probe, self.context).reply);
             client.flight = match client.waiter.advance(events, &Arc::clone(&client.woken).into(), read) {
-                Some(Step::Answer(frame)) => return self.answer(id, &frame),
-                Some(Step::Probe(probe)) => Some(Flight::Sent(probe, Shape::Probe)),
-                Some(Step::Attempt(command)) => Some(Flight::Sent(command, Shape::Attempt)),
+                Some(WaiterStep::Answer(frame)) => return self.answer(id, &frame),
+                Some(WaiterStep::Probe(probe)) => Some(Flight::Sent(probe, Shape::Probe)),
+                Some(WaiterStep::Attempt(command)) => Some(Flight::Sent(command, Shape::Attempt)),
                 None => None,
             };
         }
@@ -270,7 +270,7 @@ fn released_waiter_cannot_be_unblocked_again() {
         release(&mut world.registry.lock());
         // Another thread may run before the connection drops its waiter.
         let step = world.clients.get_mut(&0).unwrap().waiter.advance(Events::default(), Waker::noop(), |_| None);
-        assert!(matches!(step, Some(Step::Answer(_))));
+        assert!(matches!(step, Some(WaiterStep::Answer(_))));
         assert!(!world.registry.lock().unblock(0, true));
     }
 }

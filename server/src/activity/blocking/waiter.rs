@@ -40,7 +40,7 @@ pub(crate) struct Events {
 
 /// What a waiter's connection must do next.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum WaiterStep {
     /// Execute a linearizable read.
     Probe(Command),
     /// Execute the command. Unless the reply is withheld, send it and drop the waiter.
@@ -118,17 +118,22 @@ impl Waiter {
         events: Events,
         waker: &Waker,
         read: impl Fn(&Command) -> Option<Reply>,
-    ) -> Option<Step> {
+    ) -> Option<WaiterStep> {
         let step = self.next_step(events, waker, read);
         self.phase = match step {
-            Some(Step::Probe(_)) => Phase::Probing,
-            Some(Step::Attempt(_)) => Phase::Attempting,
-            Some(Step::Answer(_)) | None => Phase::Asleep,
+            Some(WaiterStep::Probe(_)) => Phase::Probing,
+            Some(WaiterStep::Attempt(_)) => Phase::Attempting,
+            Some(WaiterStep::Answer(_)) | None => Phase::Asleep,
         };
         step
     }
 
-    fn next_step(&mut self, events: Events, waker: &Waker, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
+    fn next_step(
+        &mut self,
+        events: Events,
+        waker: &Waker,
+        read: impl Fn(&Command) -> Option<Reply>,
+    ) -> Option<WaiterStep> {
         match self.phase {
             Phase::New => {
                 return self.look(&read).or_else(|| self.create_consumer(&read)).or_else(|| Some(self.probe()));
@@ -139,7 +144,7 @@ impl Waiter {
         // Take the signal before looking, so that a later change raises it again.
         let signal = self.ticket.take_signal(waker).max(events.signal);
         if let Some(reply) = signal.and_then(release) {
-            return Some(Step::Answer(reply));
+            return Some(WaiterStep::Answer(reply));
         }
         let step = match events.reply {
             Some(reply) if self.phase == Phase::Probing => self.on_probed(reply),
@@ -152,11 +157,11 @@ impl Waiter {
         self.has_failed = false;
         if events.is_overdue {
             if self.seen == Seen::Empty {
-                return Some(Step::Answer(Frame::NullArray));
+                return Some(WaiterStep::Answer(Frame::NullArray));
             }
             // The earlier waiters may leave the elements there. This attempt is final, whatever it finds.
             self.seen = Seen::Empty;
-            return Some(Step::Attempt(self.command.clone()));
+            return Some(WaiterStep::Attempt(self.command.clone()));
         }
         match signal {
             Some(Signal::Behind) => self.look(read).or_else(|| Some(self.probe())),
@@ -165,7 +170,7 @@ impl Waiter {
         }
     }
 
-    fn on_probed(&mut self, reply: Reply) -> Option<Step> {
+    fn on_probed(&mut self, reply: Reply) -> Option<WaiterStep> {
         let probed = sources::split(reply);
         sources::resolve(&mut self.command, &probed);
         if let Some(step) = self.judge(&probed) {
@@ -176,7 +181,7 @@ impl Waiter {
         None
     }
 
-    fn on_attempted(&mut self, reply: Reply) -> Option<Step> {
+    fn on_attempted(&mut self, reply: Reply) -> Option<WaiterStep> {
         if !matches!(reply, Reply::Failed(_)) {
             self.seen = Seen::Empty;
             return None;
@@ -186,48 +191,48 @@ impl Waiter {
             self.has_failed = true;
             return Some(self.probe());
         }
-        Some(Step::Answer(Shape::Plain.present(reply)))
+        Some(WaiterStep::Answer(Shape::Plain.present(reply)))
     }
 
     /// Makes an attempt if the local state lacks the command's consumer, so that its group lists it while it waits.
-    fn create_consumer(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
+    fn create_consumer(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<WaiterStep> {
         let missing = read(&sources::missing_consumers(&self.command)?)?;
-        matches!(missing, Reply::Integer(1..)).then(|| Step::Attempt(self.command.clone()))
+        matches!(missing, Reply::Integer(1..)).then(|| WaiterStep::Attempt(self.command.clone()))
     }
 
     /// Examines the local state.
-    fn look(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<Step> {
+    fn look(&self, read: impl Fn(&Command) -> Option<Reply>) -> Option<WaiterStep> {
         let probe = sources::probe(&self.command, &self.sources);
         match read(&probe).map(sources::split) {
             Some(probed) if !sources::is_unresolved(&self.command) => match self.judge(&probed) {
-                Some(Step::Answer(_)) => Some(Step::Probe(probe)),
+                Some(WaiterStep::Answer(_)) => Some(WaiterStep::Probe(probe)),
                 step => step,
             },
-            _ => Some(Step::Probe(probe)),
+            _ => Some(WaiterStep::Probe(probe)),
         }
     }
 
     /// Decides what follows from each source's reply to a probe.
-    fn judge(&self, probed: &[Reply]) -> Option<Step> {
+    fn judge(&self, probed: &[Reply]) -> Option<WaiterStep> {
         let mut failures = probed.iter().filter(|reply| reply.is_failure());
         if !self.is_blocked() && failures.next().is_some() {
             // The command has its own errors, and may find an element first.
-            return Some(Step::Attempt(self.command.clone()));
+            return Some(WaiterStep::Attempt(self.command.clone()));
         }
         let is_group = matches!(self.sources.awaited, Awaited::GroupEntry(_));
         if let Some(gone) =
             failures.find(|reply| is_group || !matches!(reply, Reply::Failed(CommandError::WrongType(_))))
         {
-            return Some(Step::Answer(Shape::Plain.present(gone.clone())));
+            return Some(WaiterStep::Answer(Shape::Plain.present(gone.clone())));
         }
         if !self.ticket.claim(probed.iter().map(sources::supply)) {
             return None;
         }
-        Some(Step::Attempt(self.command.clone()))
+        Some(WaiterStep::Attempt(self.command.clone()))
     }
 
-    fn probe(&self) -> Step {
-        Step::Probe(sources::probe(&self.command, &self.sources))
+    fn probe(&self) -> WaiterStep {
+        WaiterStep::Probe(sources::probe(&self.command, &self.sources))
     }
 }
 

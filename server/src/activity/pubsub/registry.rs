@@ -27,7 +27,7 @@ const ENTRY_BYTES: usize = 64;
 
 /// The limits of a port.
 #[derive(Clone, Copy)]
-pub(crate) struct Limits {
+pub(crate) struct PubSubLimits {
     /// The subscriptions of one connection.
     pub(crate) subscriptions: usize,
     /// The bytes of a channel or pattern.
@@ -117,7 +117,7 @@ type Topics = [BTreeMap<Bytes, Topic>; 3];
 
 /// The subscriptions of a port.
 pub(crate) struct Registry {
-    limits: Limits,
+    limits: PubSubLimits,
     topics: Topics,
     /// By connection ID.
     subscribers: BTreeMap<u64, Subscriber>,
@@ -150,7 +150,7 @@ fn charge(kind: Kind, name: &[u8], is_only: bool) -> usize {
 }
 
 impl Registry {
-    pub(crate) fn shared(limits: Limits) -> Arc<Mutex<Registry>> {
+    pub(crate) fn shared(limits: PubSubLimits) -> Arc<Mutex<Registry>> {
         let (topics, subscribers) = Default::default();
         Arc::new(Mutex::new(Registry {
             limits,
@@ -164,7 +164,7 @@ impl Registry {
 
     /// Adds all of the subscriptions or none. The error is the reply.
     pub(super) fn add(&mut self, id: u64, kind: Kind, names: &[Bytes], since: Instance) -> Result<(), RequestError> {
-        let (topics, Limits { subscriptions, name_len, .. }) = (&mut self.topics[kind as usize], self.limits);
+        let (topics, PubSubLimits { subscriptions, name_len, .. }) = (&mut self.topics[kind as usize], self.limits);
         let is_new = |name: &&Bytes| topics.get(*name).is_none_or(|topic| !topic.subscribers.contains_key(&id));
         let new: BTreeSet<&Bytes> = names.iter().filter(is_new).collect();
         let count = new.len() + self.subscribers.get(&id).map_or(0, |it| it.subscriptions);

@@ -1,6 +1,6 @@
 //! Tests of subscriptions and their limits, without sockets.
 
-use super::registry::{Limits, Loss, Registry};
+use super::registry::{Loss, PubSubLimits, Registry};
 use super::subscriptions::Subscriptions;
 use super::survey::Note;
 use super::{Event, Inbox, LIMITS, MAX_INBOX_BYTES};
@@ -81,7 +81,7 @@ fn provisional_changes_miss_nothing_in_either_outcome() {
 
 #[test]
 fn only_the_slowest_subscriber_is_lost_at_either_limit() {
-    for limits in [Limits { queue_bytes: 35_000, ..LIMITS }, Limits { total_bytes: 35_000, ..LIMITS }] {
+    for limits in [PubSubLimits { queue_bytes: 35_000, ..LIMITS }, PubSubLimits { total_bytes: 35_000, ..LIMITS }] {
         let port = Port(Registry::shared(limits));
         let [mut slow, others @ ..] = [1, 2, 3, 4, 5, 6].map(|id| port.subscriber(id, Channel, "a"));
         for _ in 0..4 {
@@ -95,7 +95,7 @@ fn only_the_slowest_subscriber_is_lost_at_either_limit() {
 
 #[test]
 fn long_messages_count_in_full_only_toward_the_total() {
-    let port = Port(Registry::shared(Limits { total_bytes: 85 << 20, ..LIMITS }));
+    let port = Port(Registry::shared(PubSubLimits { total_bytes: 85 << 20, ..LIMITS }));
     let subscriber = port.subscriber(1, Channel, "a");
     (0..5).for_each(|_| port.publish(2, "a", 16 << 20));
     (0..1000).for_each(|_| port.publish(2, "a", 10));
@@ -106,7 +106,7 @@ fn long_messages_count_in_full_only_toward_the_total() {
 
 #[test]
 fn long_pattern_counts_as_many() {
-    let port = Port(Registry::shared(Limits { total_bytes: 100_000, ..LIMITS }));
+    let port = Port(Registry::shared(PubSubLimits { total_bytes: 100_000, ..LIMITS }));
     let mut subscriber = port.subscriber(1, Pattern, "*");
     let work = || port.0.lock().matching_work(&message("a", 0));
     let for_one = work();
@@ -117,7 +117,7 @@ fn long_pattern_counts_as_many() {
 
 #[test]
 fn subscriptions_beyond_a_limit_change_nothing() {
-    let port = Port(Registry::shared(Limits { subscriptions: 3, name_len: 2, total_bytes: 40_000, ..LIMITS }));
+    let port = Port(Registry::shared(PubSubLimits { subscriptions: 3, name_len: 2, total_bytes: 40_000, ..LIMITS }));
     let mut all = [1, 2, 3, 4].map(|id| port.subscriber(id, Pattern, "*"));
     for (kind, names) in [(Channel, "a b c"), (Shard, "a long"), (Pattern, "a b")] {
         let names: Vec<_> = names.split(' ').map(Into::into).collect();

@@ -1,6 +1,6 @@
 //! The replies to the `ACL` command.
 
-use crate::auth::denials::{Denial, Entry};
+use crate::auth::denials::{Denial, DenialEntry};
 use crate::auth::needs::Needs;
 use crate::auth::selector::Selector;
 use crate::auth::user::User;
@@ -75,7 +75,7 @@ fn describe(user: &User) -> Frame {
     map(fields)
 }
 
-fn log_entry(entry: Entry, shows_keys: bool) -> Frame {
+fn log_entry(entry: DenialEntry, shows_keys: bool) -> Frame {
     let unix_ms = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
     let object = match &entry.denial {
         Denial::Login => Frame::bulk("AUTH"),

@@ -28,7 +28,7 @@ const ALREADY_OPEN: &str = "ERR this connection has a backup in progress; send B
 const TIMED_OUT: &str = "ERR the backup ended because nothing was requested for 10 minutes; start it again";
 const TOO_MANY: &str = "TRYAGAIN too many backups are in progress on this replica";
 
-enum Outcome {
+enum TransferOutcome {
     /// The client has not confirmed the backup.
     Abandoned,
     Failed(String),
@@ -42,7 +42,7 @@ pub(crate) struct Transfer {
     client: String,
     started: Instant,
     sent_bytes: u64,
-    outcome: Outcome,
+    outcome: TransferOutcome,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -54,7 +54,15 @@ impl Transfer {
             take_checkpoint(&server.replica).and_then(|()| server.replica.engine().backups().outgoing_backup());
         let source = source.inspect_err(|error| report_failure(&server.history, &client, error))?;
         let history = Arc::clone(&server.history);
-        Ok(Transfer { source, history, client, started, sent_bytes: 0, outcome: Outcome::Abandoned, _permit: permit })
+        Ok(Transfer {
+            source,
+            history,
+            client,
+            started,
+            sent_bytes: 0,
+            outcome: TransferOutcome::Abandoned,
+            _permit: permit,
+        })
     }
 
     fn hashes(&mut self, range: FileRange) -> Result<Vec<u8>, Fault> {
@@ -73,9 +81,11 @@ impl Drop for Transfer {
         let (history, client, sent_bytes) = (&self.history, &self.client, self.sent_bytes);
         record_gaps(history, self.source.left_out());
         match &self.outcome {
-            Outcome::Abandoned => report_failure(history, client, &"the client gave up, disconnected or timed out"),
-            Outcome::Failed(error) => report_failure(history, client, error),
-            Outcome::Finished => {
+            TransferOutcome::Abandoned => {
+                report_failure(history, client, &"the client gave up, disconnected or timed out")
+            }
+            TransferOutcome::Failed(error) => report_failure(history, client, error),
+            TransferOutcome::Finished => {
                 let (manifest, ms) = (self.source.manifest(), self.started.elapsed().as_millis() as u64);
                 let (instance, keys, bytes) = (manifest.instance.get(), manifest.keys(), manifest.segment_bytes());
                 tracing::info!(%client, instance, keys, bytes, sent_bytes, ms, "remote backup finished");
@@ -125,7 +135,7 @@ pub(crate) fn execute(
             pipeline.start(serve(transfer, move |transfer| transfer.source.open(index)))
         }
         (BackupRequest::End, Ok(mut transfer)) => {
-            transfer.outcome = Outcome::Finished;
+            transfer.outcome = TransferOutcome::Finished;
             pipeline.ok();
         }
     }
@@ -148,7 +158,7 @@ fn serve(
     run(move || match read(&mut transfer) {
         Ok(bytes) => Ok((transfer, bytes)),
         Err(error) => {
-            transfer.outcome = Outcome::Failed(error.to_string());
+            transfer.outcome = TransferOutcome::Failed(error.to_string());
             Err(Frame::error(format!("ERR {FAILED}: {error}")))
         }
     })

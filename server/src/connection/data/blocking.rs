@@ -6,7 +6,7 @@
 use super::router::Router;
 use super::watch::Watches;
 use crate::activity::blocking::registry::Signal;
-use crate::activity::blocking::waiter::{Events, Step, Waiter};
+use crate::activity::blocking::waiter::{Events, Waiter, WaiterStep};
 use crate::connection::ThreadContext;
 use crate::connection::drain::Stage;
 use crate::connection::pipeline::Pipeline;
@@ -85,7 +85,7 @@ impl Blocking {
         context: &ThreadContext,
         pipeline: &mut Pipeline,
         watches: &mut Watches,
-    ) -> Option<Step> {
+    ) -> Option<WaiterStep> {
         let mut events = Events { reply: pipeline.output_mut().take_withheld(), ..Events::default() };
         if context.drain.stage() != Stage::Serving {
             events.signal = Some(Signal::Shutdown);
@@ -108,7 +108,7 @@ impl Blocking {
         if was_asleep {
             pipeline.calls_mut().restart();
             // A key that is filled and emptied again leaves no revision for `EXEC` to check.
-            if let Step::Attempt(command) = &step
+            if let WaiterStep::Attempt(command) = &step
                 && !command.is_read_only()
                 && watches.absence_guard(command).is_some()
             {

@@ -24,14 +24,14 @@ use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use submissions::{Backlog, SentSubmission, SubmissionAnswer};
+use submissions::{SentSubmission, SubmissionAnswer, UnansweredCalls};
 
 type InFlight = Pin<Box<dyn Future<Output = Result<SubmissionAnswer, WriteError>>>>;
 
 /// The unanswered calls.
 #[derive(Default)]
 pub(crate) struct ScriptCalls {
-    backlog: Arc<Mutex<Backlog>>,
+    backlog: Arc<Mutex<UnansweredCalls>>,
     /// The number of calls at the end that are plain commands.
     trailing_commands: usize,
     in_flight: Option<InFlight>,

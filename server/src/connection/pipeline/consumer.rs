@@ -4,7 +4,7 @@ use crate::config::timeouts::CONFIRMATION_INTERVAL;
 use crate::connection::ThreadContext;
 use crate::net::socket::Socket;
 use crate::proxy::redelivery::TakeOutcome;
-use skink_engine::command::family::delivery::Slot;
+use skink_engine::command::family::delivery::DeliverySlot;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -25,7 +25,7 @@ impl Consumer {
         Consumer { context, id, awaited: None, next_check: None }
     }
 
-    pub(super) fn begin_take(&self) -> Slot {
+    pub(super) fn begin_take(&self) -> DeliverySlot {
         let ThreadContext { server, deliveries, .. } = &*self.context;
         deliveries.ledger.borrow_mut().begin_take(self.id, deliveries.incidents(server))
     }

@@ -9,7 +9,7 @@ use crate::connection::pipeline::input::Input;
 use crate::context::ServerContext;
 use crate::history::Actor;
 use crate::net::Port;
-use crate::net::admission::Slot;
+use crate::net::admission::ConnectionSlot;
 use crate::redis::{CommandSpec, Credentials, Flags};
 use crate::resp::{Frame, RequestLimits};
 use std::net::IpAddr;
@@ -46,7 +46,7 @@ impl State {
     }
 
     /// Returns the state of a new connection, and exposes its slot to eviction until it has a user.
-    fn initial(users: &Users, slot: &Slot) -> State {
+    fn initial(users: &Users, slot: &ConnectionSlot) -> State {
         match users.anonymous() {
             Some(user) => {
                 slot.mark_authenticated();
@@ -64,7 +64,7 @@ impl State {
 pub(crate) struct Auth {
     server: Arc<ServerContext>,
     port: Port,
-    slot: Rc<Slot>,
+    slot: Rc<ConnectionSlot>,
     address: Option<IpAddr>,
     client: Arc<Client>,
     state: State,
@@ -81,7 +81,7 @@ impl Auth {
     pub(crate) fn new(
         server: Arc<ServerContext>,
         port: Port,
-        slot: Rc<Slot>,
+        slot: Rc<ConnectionSlot>,
         address: Option<IpAddr>,
         client: Arc<Client>,
     ) -> Auth {

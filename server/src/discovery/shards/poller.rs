@@ -18,7 +18,7 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_ERROR_LEN: usize = 400;
 
 /// The result of a poll.
-pub(super) enum Outcome {
+pub(super) enum PollOutcome {
     Unchanged,
     Changed(Report),
     /// Every known member has failed. The text names each and its error.
@@ -47,7 +47,7 @@ impl<'a> Poller<'a> {
     }
 
     /// Asks the members in turn, until one gives a valid report.
-    pub(super) async fn poll(&mut self, remote: &Remote) -> Outcome {
+    pub(super) async fn poll(&mut self, remote: &Remote) -> PollOutcome {
         let mut addresses = remote.addresses();
         let current = addresses.iter().position(|address| *address == self.server);
         addresses.rotate_left(current.unwrap_or(0));
@@ -65,10 +65,10 @@ impl<'a> Poller<'a> {
             }
         }
         (self.last_reply, self.pause) = (None, MAX_RETRY_INTERVAL.min(2 * self.pause));
-        Outcome::Failed(errors.join("; ").replace(char::is_control, " "))
+        PollOutcome::Failed(errors.join("; ").replace(char::is_control, " "))
     }
 
-    async fn ask(&mut self, remote: &Remote) -> io::Result<Outcome> {
+    async fn ask(&mut self, remote: &Remote) -> io::Result<PollOutcome> {
         let mut link = match self.link.take() {
             Some(link) => link,
             None => self.connector.connect(&self.server).await?,
@@ -76,7 +76,7 @@ impl<'a> Poller<'a> {
         let reply = link.poll().await?;
         if self.last_reply.as_ref() == Some(&reply) {
             self.link = Some(link);
-            return Ok(Outcome::Unchanged);
+            return Ok(PollOutcome::Unchanged);
         }
         let report = Report::decode(&reply, &remote.shard, &self.server).map_err(io::Error::other)?;
         self.last_reply = Some(reply);
@@ -84,6 +84,6 @@ impl<'a> Poller<'a> {
             [primary, follower, ..] if primary.address == self.server => self.server = follower.address.clone(),
             _ => self.link = Some(link),
         }
-        Ok(Outcome::Changed(report))
+        Ok(PollOutcome::Changed(report))
     }
 }

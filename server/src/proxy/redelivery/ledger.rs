@@ -18,7 +18,7 @@
 //! All commands on a slot pass through one proxy, which keeps them in order (O3). An abandoned slot is never used
 //! again, and the leader returns its element.
 
-use skink_engine::command::family::delivery::{self, Slot};
+use skink_engine::command::family::delivery::{self, DeliverySlot};
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_replication::batch::WriteError;
 use skink_replication::cluster::status::Incidents;
@@ -57,7 +57,7 @@ impl TakeOutcome {
 
 /// Confirmed slots whose records are being deleted.
 #[derive(Debug)]
-pub struct Deletion(Vec<Slot>);
+pub struct Deletion(Vec<DeliverySlot>);
 
 impl Deletion {
     /// Returns the command to submit through the ledger's proxy.
@@ -68,7 +68,7 @@ impl Deletion {
 
 /// A popped job until it is confirmed. Its slot holds its record.
 struct Delivery {
-    slot: Slot,
+    slot: DeliverySlot,
     /// The counts when its take began.
     incidents: Incidents,
 }
@@ -97,9 +97,9 @@ struct Consumer {
     sent: VecDeque<(Delivery, u64)>,
     /// With the end of the quiet period.
     arrived: VecDeque<(Delivery, Duration)>,
-    doubtful: Vec<Slot>,
+    doubtful: Vec<DeliverySlot>,
     /// Slots whose record, if any, may be deleted, or overwritten by this consumer.
-    confirmed: Vec<Slot>,
+    confirmed: Vec<DeliverySlot>,
     has_closed: bool,
 }
 
@@ -108,9 +108,9 @@ pub struct Ledger {
     quiet_period: Duration,
     last_slot: u128,
     /// Slots without a record. Reusing them keeps tombstones few.
-    free: Vec<Slot>,
+    free: Vec<DeliverySlot>,
     /// Confirmed slots that no take may overwrite.
-    to_delete: Vec<Slot>,
+    to_delete: Vec<DeliverySlot>,
     deletions_in_flight: usize,
     consumers: BTreeMap<u64, Consumer>,
     /// The end of the latest quiet period.
@@ -140,11 +140,11 @@ impl Ledger {
     }
 
     /// Returns the slot for a take that is submitted now.
-    pub fn begin_take(&mut self, consumer: u64, incidents: Incidents) -> Slot {
+    pub fn begin_take(&mut self, consumer: u64, incidents: Incidents) -> DeliverySlot {
         let consumer = self.consumers.entry(consumer).or_default();
         let slot = consumer.confirmed.pop().or_else(|| self.free.pop()).unwrap_or_else(|| {
             self.last_slot = self.last_slot.wrapping_add(1);
-            Slot(self.last_slot.to_be_bytes())
+            DeliverySlot(self.last_slot.to_be_bytes())
         });
         consumer.taking.push_back(Delivery { slot, incidents });
         slot
@@ -234,20 +234,20 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::TakeOutcome::{Element, Empty, Failed, Uncertain};
-    use super::{Duration, Incidents, Ledger, Slot};
+    use super::{DeliverySlot, Duration, Incidents, Ledger};
 
     const QUIET: Duration = Duration::from_secs(2);
     const WORKER: u64 = 1;
     const OTHER: u64 = 2;
     const REPLY_END: u64 = 10;
 
-    fn take(ledger: &mut Ledger, consumer: u64) -> Slot {
+    fn take(ledger: &mut Ledger, consumer: u64) -> DeliverySlot {
         ledger.begin_pop(consumer);
         ledger.begin_take(consumer, Incidents::default())
     }
 
     /// Returns a ledger whose worker has acknowledged `len` bytes of a job's reply, and the job's slot.
-    fn delivered(len: u64) -> (Ledger, Slot) {
+    fn delivered(len: u64) -> (Ledger, DeliverySlot) {
         let mut ledger = Ledger::new(0, QUIET);
         let slot = take(&mut ledger, WORKER);
         ledger.finish_take(WORKER, Element, REPLY_END);
@@ -255,7 +255,7 @@ mod tests {
         (ledger, slot)
     }
 
-    fn delete(ledger: &mut Ledger, has_executed: bool) -> Vec<Slot> {
+    fn delete(ledger: &mut Ledger, has_executed: bool) -> Vec<DeliverySlot> {
         let mut slots = Vec::new();
         for deletion in ledger.begin_deletions() {
             slots.extend(&deletion.0);

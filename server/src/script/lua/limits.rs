@@ -26,7 +26,7 @@ pub(super) const MAX_EXPANSION: usize = 128;
 
 /// The limits of the running script. Sizes are those of the whole heap, in bytes.
 #[derive(Default)]
-pub(super) struct Limits {
+pub(super) struct ScriptLimits {
     cancel_flag: RefCell<Arc<AtomicBool>>,
     abort: RefCell<Option<Abort>>,
     /// The bytes by which each script may grow the heap.
@@ -38,9 +38,9 @@ pub(super) struct Limits {
     idle_size: Cell<usize>,
 }
 
-impl Limits {
-    pub(super) fn install(lua: &Lua) -> Rc<Limits> {
-        let limits = Rc::new(Limits { max_memory: Cell::new(MAX_MEMORY), ..Limits::default() });
+impl ScriptLimits {
+    pub(super) fn install(lua: &Lua) -> Rc<ScriptLimits> {
+        let limits = Rc::new(ScriptLimits { max_memory: Cell::new(MAX_MEMORY), ..ScriptLimits::default() });
         lua.set_app_data(limits.clone());
         let shared = limits.clone();
         lua.set_interrupt(move |lua| shared.check(lua).map(|()| VmState::Continue));
@@ -132,12 +132,12 @@ impl Drop for Reservation<'_> {
 
 /// Fails if the script is cancelled or aborted. Long loops in Rust must call this, because no interrupt reaches them.
 pub(super) fn check_limits(lua: &Lua) -> mlua::Result<()> {
-    lua.app_data_ref::<Rc<Limits>>().map_or(Ok(()), |limits| limits.check(lua))
+    lua.app_data_ref::<Rc<ScriptLimits>>().map_or(Ok(()), |limits| limits.check(lua))
 }
 
 /// Aborts the script, and returns an error that unwinds it. The first reason counts.
 pub(super) fn abort(lua: &Lua, reason: Abort) -> mlua::Error {
-    if let Some(limits) = lua.app_data_ref::<Rc<Limits>>() {
+    if let Some(limits) = lua.app_data_ref::<Rc<ScriptLimits>>() {
         limits.abort.borrow_mut().get_or_insert(reason);
     }
     mlua::Error::runtime("aborted")
@@ -150,7 +150,7 @@ pub(super) fn out_of_memory(lua: &Lua) -> mlua::Error {
 
 /// Returns the running script's memory limit, in bytes. It also bounds each buffer outside the heap.
 pub(super) fn max_memory(lua: &Lua) -> usize {
-    lua.app_data_ref::<Rc<Limits>>().map_or(MAX_MEMORY, |limits| limits.max_memory())
+    lua.app_data_ref::<Rc<ScriptLimits>>().map_or(MAX_MEMORY, |limits| limits.max_memory())
 }
 
 fn memory_abort(lua: &Lua) -> Abort {

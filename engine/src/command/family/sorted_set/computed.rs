@@ -75,14 +75,14 @@ impl Aggregate {
     }
 }
 
-struct Entry {
+struct ScoredMember {
     hash: u32,
     /// Its place in [`Computed::data`].
     member: Range<usize>,
     score: f64,
 }
 
-impl Entry {
+impl ScoredMember {
     fn member<'a>(&self, data: &'a [u8]) -> &'a [u8] {
         &data[self.member.clone()]
     }
@@ -100,7 +100,7 @@ impl Entry {
 #[derive(Default)]
 pub(in crate::command) struct Computed {
     data: Vec<u8>,
-    entries: Vec<Entry>,
+    entries: Vec<ScoredMember>,
 }
 
 impl Computed {
@@ -108,7 +108,7 @@ impl Computed {
     pub(in crate::command) fn push(&mut self, cx: &mut Evaluation<'_>, member: &[u8], score: f64) -> Evaluated<()> {
         cx.spend(Limit::Work, member.len() as u64)?;
         let place = self.data.len()..self.data.len() + member.len();
-        self.entries.push(Entry { hash: member_hash(member), member: place, score: or_zero(score) });
+        self.entries.push(ScoredMember { hash: member_hash(member), member: place, score: or_zero(score) });
         self.data.extend_from_slice(member);
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Computed {
     /// Returns the operand's score for each entry, but may omit absent ones at the end. Entries must be in hash order.
     fn scores_in(&self, cx: &mut Evaluation<'_>, operand: &mut Operand) -> Evaluated<Vec<Option<f64>>> {
         let Some((first, last)) = self.entries.first().zip(self.entries.last()) else { return Ok(Vec::new()) };
-        let key = |entry: &Entry| member_key(operand.prefix, entry.member(&self.data));
+        let key = |entry: &ScoredMember| member_key(operand.prefix, entry.member(&self.data));
         let ranks = operand.tree.rank(cx, &key(first))?..operand.tree.rank(cx, &key(last))? + 1;
         cx.spend(Limit::Work, WORK_PER_ENTRY / 2 * self.len())?;
         if count(&ranks) > ENTRIES_PER_SEARCH * self.len() {
@@ -195,7 +195,7 @@ impl Computed {
     fn sort(
         &mut self,
         cx: &mut Evaluation<'_>,
-        key: impl for<'a> Fn(&Entry, &'a [u8]) -> (u64, &'a [u8]),
+        key: impl for<'a> Fn(&ScoredMember, &'a [u8]) -> (u64, &'a [u8]),
     ) -> Evaluated<()> {
         if !self.entries.is_sorted_by_key(|entry| key(entry, &self.data)) {
             pay_for_sort(cx, self.entries.len(), self.data.len(), self.entries.len())?;
@@ -206,7 +206,7 @@ impl Computed {
 
     pub(super) fn into_reply(mut self, cx: &mut Evaluation<'_>, with_scores: bool) -> Evaluated {
         let mut all = listing(with_scores);
-        self.sort(cx, Entry::by_score)?;
+        self.sort(cx, ScoredMember::by_score)?;
         self.entries.iter().try_for_each(|entry| push(cx, &mut all, entry.member(&self.data), entry.score))?;
         Ok(all.into())
     }
@@ -219,11 +219,11 @@ impl Computed {
         event: &'static str,
     ) -> Evaluated {
         let mut tree = Tree::replacing(cx, destination, ValueType::SortedSet)?;
-        self.sort(cx, Entry::by_hash)?;
+        self.sort(cx, ScoredMember::by_hash)?;
         for (encoded, member) in self.entries.iter().map(|entry| entry.by_score(&self.data)) {
             tree.push(cx, &member_key(BY_MEMBER, member), &encoded.to_be_bytes())?;
         }
-        self.sort(cx, Entry::by_score)?;
+        self.sort(cx, ScoredMember::by_score)?;
         for (encoded, member) in self.entries.iter().map(|entry| entry.by_score(&self.data)) {
             tree.push(cx, &score_key(encoded, member), &[])?;
         }

@@ -73,7 +73,7 @@ pub(super) fn execute(
             return Err(store.as_corruption(fault));
         }
     };
-    let mut step = Step { ledger, absent };
+    let mut step = VerdictUpdate { ledger, absent };
     match (&command.action, &reply) {
         // A guard does not depend on the state.
         _ if command.guard().is_some() && command.preconditions().is_empty() && reply == Reply::Aborted => Ok(()),
@@ -121,13 +121,13 @@ fn spaces_of(flush: Flush) -> Vec<Space> {
 }
 
 /// The update of the verdicts after one command.
-struct Step<'l, 'c> {
+struct VerdictUpdate<'l, 'c> {
     ledger: &'l mut Ledger,
     /// The command's keys that were absent before it, and may be lost ones.
     absent: BTreeSet<Key<'c>>,
 }
 
-impl<'c> Step<'_, 'c> {
+impl<'c> VerdictUpdate<'_, 'c> {
     fn is_uncertain(&self, key: Key<'c>) -> bool {
         self.ledger.doubts(key) || self.absent.contains(&key) && self.ledger.may_be_unnamed(key)
     }

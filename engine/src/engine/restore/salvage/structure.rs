@@ -4,7 +4,7 @@
 //! collection that passes the check is exactly as old as its head.
 
 use super::ledger::Ledger;
-use crate::command::family::delivery::{DeliveryRecord, Slot};
+use crate::command::family::delivery::{DeliveryRecord, DeliverySlot};
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
 use crate::command::{CheckError, NodeId, Stored, TreeId, check_collection};
 use crate::engine::{Engine, Interrupt, Store, Version};
@@ -74,7 +74,7 @@ pub(super) fn mend(
 }
 
 fn is_delivery(name: &[u8], value: &[u8]) -> bool {
-    name.try_into().map(Slot).is_ok() && DeliveryRecord::decode(value).is_some()
+    name.try_into().map(DeliverySlot).is_ok() && DeliveryRecord::decode(value).is_some()
 }
 
 fn value_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Fault> {

@@ -2,7 +2,7 @@
 
 use super::{LOG_FILE_LEN, PROXIES, backup, copy_folder, data, open, target};
 use crate::backup::verify::verify;
-use crate::command::family::delivery::{DeliveryRecord, Slot as DeliverySlot};
+use crate::command::family::delivery::{DeliveryRecord, DeliverySlot};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{Command, Context, DeliveryCommand, KeyspaceCommand, ListCommand, Settings, ShardState, SplitId};
 use crate::directory::manifest::Manifest;

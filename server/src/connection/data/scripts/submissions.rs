@@ -23,7 +23,7 @@ const MIN_SUBMISSION_LEN: usize = 128 << 10;
 
 /// The calls that the replica has not answered.
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(super) struct UnansweredCalls {
     /// Encoded, and oldest first.
     pub(super) calls: VecDeque<Bytes>,
     /// Whether the connection has capacity for the replies of one more submission.
@@ -32,7 +32,7 @@ pub(super) struct Backlog {
     answered_bytes: usize,
 }
 
-impl Backlog {
+impl UnansweredCalls {
     /// Calls that do not fit in their round are sent again, so a submission is not much more than the last round took.
     fn next_submission(&self) -> Vec<Bytes> {
         let max_len = (2 * self.answered_bytes).clamp(MIN_SUBMISSION_LEN, MAX_CALL_LEN);
@@ -62,7 +62,11 @@ pub(super) struct SubmissionAnswer {
 
 impl SentSubmission {
     /// Sends the first calls of a backlog, which must have no submission in flight.
-    pub(super) fn send(server: &Arc<ServerContext>, backlog: &Arc<Mutex<Backlog>>, caller: Caller) -> SentSubmission {
+    pub(super) fn send(
+        server: &Arc<ServerContext>,
+        backlog: &Arc<Mutex<UnansweredCalls>>,
+        caller: Caller,
+    ) -> SentSubmission {
         let submission = backlog.lock().next_submission();
         let (sender, receiver) = oneshot::channel();
         let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));

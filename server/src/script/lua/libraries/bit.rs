@@ -1,6 +1,6 @@
 //! `bit`: the operations of LuaBitOp on signed 32-bit integers.
 
-use super::call::{Call, define};
+use super::call::{LibraryCall, define};
 use mlua::{Lua, Result, Table};
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
@@ -35,6 +35,6 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
 }
 
 /// Rounds an argument to an integer modulo 2^32. Adding 1.5 * 2^52 leaves that in the low bits of the significand.
-fn operand(call: &Call, position: usize) -> Result<i32> {
+fn operand(call: &LibraryCall, position: usize) -> Result<i32> {
     Ok((call.number(position)? + (3_u64 << 51) as f64).to_bits() as i32)
 }

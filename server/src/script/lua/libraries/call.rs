@@ -9,7 +9,7 @@ use std::fmt::Display;
 pub(super) const MAX_RESULTS: usize = 8000;
 
 /// A call of a library function. Arguments are numbered from 1.
-pub(super) struct Call<'a> {
+pub(super) struct LibraryCall<'a> {
     pub lua: &'a Lua,
     pub arguments: MultiValue,
     name: &'static str,
@@ -20,12 +20,12 @@ pub(super) fn define<R: IntoLuaMulti>(
     lua: &Lua,
     library: &Table,
     name: &'static str,
-    function: impl Fn(Call) -> Result<R> + 'static,
+    function: impl Fn(LibraryCall) -> Result<R> + 'static,
 ) -> Result<()> {
-    library.raw_set(name, lua.create_function(move |lua, arguments| function(Call { lua, arguments, name }))?)
+    library.raw_set(name, lua.create_function(move |lua, arguments| function(LibraryCall { lua, arguments, name }))?)
 }
 
-impl Call<'_> {
+impl LibraryCall<'_> {
     /// Returns an argument, or nil if it is absent.
     pub fn value(&self, position: usize) -> &Value {
         self.arguments.get(position - 1).unwrap_or(&Value::Nil)

@@ -1,6 +1,6 @@
 //! `cjson`: its functions and settings.
 
-use super::call::{Call, define};
+use super::call::{LibraryCall, define};
 use super::{MAX_DEPTH, json_decode, json_encode};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::{cell::Cell, rc::Rc};
@@ -51,7 +51,7 @@ impl Default for Settings {
 }
 
 /// Changes a setting unless its argument is nil, and returns its value.
-type Setter = fn(&Call, &mut Settings) -> Result<Value>;
+type Setter = fn(&LibraryCall, &mut Settings) -> Result<Value>;
 
 /// The configuration functions, with one setter for each argument.
 const CONFIGURATION: [(&str, &[Setter]); 8] = [
@@ -76,7 +76,7 @@ pub(super) fn library(lua: &Lua, shared: &SharedSettings) -> Result<Table> {
     let library = lua.create_table_from([("_NAME", "cjson"), ("_VERSION", "2.1.0")])?;
     library.raw_set("null", Value::NULL)?;
     define(lua, &library, "new", |call| self::library(call.lua, &SharedSettings::default()))?;
-    let conversion = |name, convert: fn(&Call, Settings) -> Result<Value>| {
+    let conversion = |name, convert: fn(&LibraryCall, Settings) -> Result<Value>| {
         let shared = shared.clone();
         define(lua, &library, name, move |call| match call.arguments.len() {
             1 => convert(&call, shared.get()),
@@ -100,7 +100,7 @@ pub(super) fn library(lua: &Lua, shared: &SharedSettings) -> Result<Table> {
     Ok(library)
 }
 
-fn integer(call: &Call, position: usize, setting: &mut i32, min: i32, max: i32) -> Result<Value> {
+fn integer(call: &LibraryCall, position: usize, setting: &mut i32, min: i32, max: i32) -> Result<Value> {
     let value = call.integer_or(position, *setting)?;
     if !(min..=max).contains(&value) {
         return Err(call.bad_argument(1, format_args!("expected integer between {min} and {max}")));
@@ -109,7 +109,7 @@ fn integer(call: &Call, position: usize, setting: &mut i32, min: i32, max: i32) 
     Ok(Value::Number((*setting).into()))
 }
 
-fn switch(call: &Call, setting: &mut bool) -> Result<Value> {
+fn switch(call: &LibraryCall, setting: &mut bool) -> Result<Value> {
     *setting = match call.value(1) {
         Value::Nil => *setting,
         Value::Boolean(is_on) => *is_on,
@@ -125,7 +125,7 @@ fn switch(call: &Call, setting: &mut bool) -> Result<Value> {
     Ok(Value::Boolean(*setting))
 }
 
-fn switch_or_null(call: &Call, setting: &mut Option<bool>) -> Result<Value> {
+fn switch_or_null(call: &LibraryCall, setting: &mut Option<bool>) -> Result<Value> {
     match call.value(1) {
         Value::Nil => {}
         Value::String(text) if *text == "null" => *setting = None,

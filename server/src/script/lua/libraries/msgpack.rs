@@ -1,6 +1,6 @@
 //! `cmsgpack`. It uses `rmp` without serde, whose strings must be UTF-8.
 
-use super::call::{Call, MAX_RESULTS, Output, define, shape};
+use super::call::{LibraryCall, MAX_RESULTS, Output, define, shape};
 use super::{MAX_DEPTH, check_limits};
 use crate::script::lua::limits::Reservation;
 use crate::script::lua::to_lua::{self, Element};
@@ -58,7 +58,7 @@ fn pack(output: &mut Output, value: &Value, depth: i32) -> mlua::Result<()> {
 }
 
 /// Returns the next offset (-1 at the end) and up to `limit` values, or only all the values if both numbers are 0.
-fn unpack(call: &Call, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
+fn unpack(call: &LibraryCall, limit: i32, offset: i32) -> mlua::Result<MultiValue> {
     let input = call.bytes(1)?;
     let length = input.len();
     let wants_all = limit == 0 && offset == 0;

@@ -1,6 +1,6 @@
 //! `struct`: binary records, with the sizes and the default byte order of x86-64 on every platform.
 
-use super::call::{Call, MAX_RESULTS, Output, define};
+use super::call::{LibraryCall, MAX_RESULTS, Output, define};
 use super::check_limits;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
@@ -38,7 +38,7 @@ struct Field {
 
 /// Visits the fields of the format in the first argument, starting at `offset`, and returns the offset after them.
 /// `visit` returns the actual size of a field.
-fn walk(call: &Call, mut offset: usize, mut visit: impl FnMut(Field) -> Result<usize>) -> Result<usize> {
+fn walk(call: &LibraryCall, mut offset: usize, mut visit: impl FnMut(Field) -> Result<usize>) -> Result<usize> {
     let format = call.bytes(1)?;
     let mut format = format.iter().copied().take_while(|byte| *byte != 0).peekable();
     let mut is_big_endian = false;
@@ -91,7 +91,7 @@ fn walk(call: &Call, mut offset: usize, mut visit: impl FnMut(Field) -> Result<u
     Ok(offset)
 }
 
-fn pack(mut call: Call) -> Result<LuaString> {
+fn pack(mut call: LibraryCall) -> Result<LuaString> {
     // Redis reports a missing value as nil, but not a missing format.
     call.bytes(1)?;
     call.arguments.push_back(Value::Nil);
@@ -130,7 +130,7 @@ fn pack(mut call: Call) -> Result<LuaString> {
     output.finish()
 }
 
-fn unpack(call: Call) -> Result<MultiValue> {
+fn unpack(call: LibraryCall) -> Result<MultiValue> {
     // An invalid format is reported before invalid data.
     call.bytes(1)?;
     let data = call.bytes(2)?;
@@ -169,7 +169,7 @@ fn unpack(call: Call) -> Result<MultiValue> {
     Ok(values)
 }
 
-fn size(call: Call) -> Result<usize> {
+fn size(call: LibraryCall) -> Result<usize> {
     walk(&call, 0, |field| match (field.kind, field.size) {
         (Kind::Terminated, _) => Err(call.bad_argument(1, "option 's' has no fixed size")),
         (Kind::Characters, 0) => Err(call.bad_argument(1, "option 'c0' has no fixed size")),

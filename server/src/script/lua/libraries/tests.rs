@@ -1,6 +1,6 @@
 //! The libraries against results recorded from Redis 7.0, and against hostile input.
 
-use crate::script::lua::limits::{Limits, root_cause};
+use crate::script::lua::limits::{ScriptLimits, root_cause};
 use crate::script::lua::{Abort, STACK_SIZE};
 use mlua::{BString, Error, Function, Lua, Value};
 use proptest::prelude::{any, proptest};
@@ -176,7 +176,7 @@ fn nesting_and_results_are_bounded() {
 fn exponential_output_exceeds_the_memory_limit() {
     let lua = vm();
     let source = "local it = {('a'):rep(1e6)} for i = 2, 9 do it[i] = it end cmsgpack.pack(it)";
-    let abort = Limits::install(&lua).enforce(&lua, || lua.load(source).exec()).unwrap_err();
+    let abort = ScriptLimits::install(&lua).enforce(&lua, || lua.load(source).exec()).unwrap_err();
     assert!(matches!(&abort, Abort::Rejected(reason) if reason.contains("memory limit")), "{abort:?}");
 }
 
@@ -199,7 +199,7 @@ fn functions_notice_cancellation() {
     for name in ["cjson.encode", "cjson.decode", "cmsgpack.pack", "cmsgpack.unpack", "struct.size", "bit.bor"] {
         let lua = vm();
         let function: Function = lua.load(name).eval().unwrap();
-        let limits = Limits::install(&lua);
+        let limits = ScriptLimits::install(&lua);
         lua.remove_interrupt();
         limits.set_cancel_flag(Arc::new(true.into()));
         let abort = limits.enforce(&lua, || function.call("1")).unwrap_err();

@@ -4,7 +4,7 @@ use super::{KEY, MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert
 use bytes::Bytes;
 use proptest::strategy::Strategy;
 use skink_engine::command::family::collection::{Indexes, MemberScan};
-use skink_engine::command::family::delivery::{DROPPED, RETURNED, Slot, confirm};
+use skink_engine::command::family::delivery::{DROPPED, DeliverySlot, RETURNED, confirm};
 use skink_engine::command::family::hash::HashOperation;
 use skink_engine::command::family::keyspace::Property;
 use skink_engine::command::family::list::{ListOperation, Side};
@@ -48,7 +48,7 @@ pub(super) fn random_history(recorder: &mut Recorder<'_>) {
 
 /// Ends deliveries in every way, and flushes around them.
 pub(super) fn deliveries(recorder: &mut Recorder<'_>) {
-    let slot = Slot([1; 16]);
+    let slot = DeliverySlot([1; 16]);
     let take = |side, is_kept: bool| DeliveryCommand::Take {
         keys: vec!["missing".into(), KEY],
         is_kept: vec![!is_kept, is_kept],

@@ -6,7 +6,7 @@
 use crate::Result;
 use crate::results::Measurement;
 use crate::workload::Random;
-use skink_engine::command::{Access, Command, Put, PutMode, Reply};
+use skink_engine::command::{Access, Command, Plan, Put, PutMode, Reply};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::{Instance, Revision};
@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const BATCH: usize = 50;
+/// The seed of the key hashes.
+const SEED: u64 = 1;
 const HOT_KEYS: u64 = 4;
 const SIMULATED_WORKERS: usize = 8;
 /// Batches that the simulation keeps outstanding.
@@ -59,7 +61,7 @@ fn batches(count: u64, hot_percent: u64) -> Vec<Batch> {
 }
 
 fn hash(key: Key<'_>) -> KeyHash {
-    KeyHash::of(key, 1)
+    KeyHash::of(key, SEED)
 }
 
 /// Schedules the batches on simulated workers, for which every command takes one step and scheduling takes none.
@@ -106,7 +108,7 @@ fn simulate(kind: Kind, batches: &[Batch]) -> (f64, f64) {
 struct BusyExecutor;
 
 impl Executor for BusyExecutor {
-    fn execute(&self, _: &Command, _: Revision, _: u64) -> std::result::Result<Reply, Fault> {
+    fn execute(&self, _: &Plan, _: Revision, _: u64) -> std::result::Result<Reply, Fault> {
         let start = Instant::now();
         while start.elapsed() < COMMAND_TIME {}
         Ok(Reply::Null)
@@ -117,7 +119,7 @@ impl Executor for BusyExecutor {
 fn execute(kind: Kind, batches: &[Batch]) -> Result<Duration> {
     let command = |key: &[u8; 8]| {
         let command = Command::from(Put::new(PutMode::Upsert, key.to_vec(), ""));
-        LocalCommand::ordered(command)
+        LocalCommand::ordered(Plan::new(command, SEED))
     };
     let work = batches.iter().zip(1..).filter_map(|(batch, number)| {
         let commands = batch.iter().map(command).collect();
@@ -129,7 +131,7 @@ fn execute(kind: Kind, batches: &[Batch]) -> Result<Duration> {
     let start = Instant::now();
     while waiting.len() > 0 {
         pool.announce(SLICE * BATCH);
-        waiting.by_ref().take(SLICE).for_each(|work| pool.submit(work, hash));
+        waiting.by_ref().take(SLICE).for_each(|work| pool.submit(work));
         if pool.join(&mut Vec::new())?.is_some() {
             return Err("the pool reported a full disk".into());
         }

@@ -66,7 +66,7 @@ pub use restore::{
 };
 
 use crate::backup::archive::Archive;
-use crate::command::Command;
+use crate::command::Plan;
 use crate::directory::catalog::Catalog;
 use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
@@ -202,9 +202,9 @@ impl Engine {
 
     /// Checks that the decided version has a client's command.
     #[inline]
-    pub fn check_version(&self, command: &Command) -> Result<(), NotFinalized> {
+    pub fn check_version(&self, plan: &Plan) -> Result<(), NotFinalized> {
         let version = self.decided_version();
-        if version.has_all_commands() { Ok(()) } else { version.allow(command.since()) }
+        if version.has_all_commands() { Ok(()) } else { version.allow(plan.since()) }
     }
 
     /// Durably records that a cluster version is decided, so that releases without it refuse the data directory.

@@ -280,6 +280,12 @@ impl Store {
         KeyHash::of(key, self.place.seed)
     }
 
+    /// Returns the cluster's seed.
+    #[inline]
+    pub fn seed(&self) -> u64 {
+        self.place.seed
+    }
+
     /// Locks a segment, installing it first if necessary.
     pub(crate) fn lock_segment(&self, index: usize) -> Result<SegmentGuard<'_>, Fault> {
         self.segments[index].lock(&self.place)

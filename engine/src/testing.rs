@@ -17,3 +17,11 @@ pub mod model;
 pub mod state;
 pub mod strategies;
 pub mod watched;
+
+/// The seed of the key hashes in a [`plan`].
+pub const SEED: u64 = 1;
+
+/// Plans a copy of a command, for a test without a store.
+pub fn plan(command: &crate::command::Command) -> crate::command::Plan {
+    crate::command::Plan::new(command.clone(), SEED)
+}

@@ -11,15 +11,15 @@ pub mod round;
 
 use crate::constants::sizes::{HEADER_RESERVE, MAX_PLAIN_LEN};
 use crate::types::encoding::extend;
-use crate::types::header::{Content, Digests, Header};
+use crate::types::header::{Content, Digests, Header, KEY_WORK};
 use crate::types::metrics::{Lap, Stopwatch};
 use bytes::Bytes;
 use compression::Compression;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::{self, Command, Reply, ScriptId};
+use skink_engine::command::{self, Command, Plan, Reply, ScriptId};
 use skink_engine::engine::Engine;
 use skink_engine::error::{DecodeError, Fault};
-use skink_engine::key::{Key, KeyHash, record_len};
+use skink_engine::key::record_len;
 use skink_engine::position::Revision;
 use skink_engine::version::{ClusterVersion, Since};
 use thiserror::Error;
@@ -33,7 +33,7 @@ const PREFIX_LEN: usize = 6;
 /// Maximum number of commands to preallocate for before decoding.
 const USUAL_COMMANDS: usize = 512;
 
-/// Returns the maximum total [`Command::size`] of a batch. A batch within this limit can be decoded, and fits in the
+/// Returns the maximum total [`Plan::size`] of a batch. A batch within this limit can be decoded, and fits in the
 /// WAL and in a message of `max_message_len` bytes.
 pub fn max_len(engine: &Engine, max_message_len: Option<usize>) -> usize {
     engine.log_files().max_body_len().min(max_message_len.unwrap_or(MAX_PLAIN_LEN)) - HEADER_RESERVE
@@ -42,8 +42,8 @@ pub fn max_len(engine: &Engine, max_message_len: Option<usize>) -> usize {
 /// A command of a batch, as held by the replica that received it from a client.
 #[derive(Debug, Clone)]
 pub struct LocalCommand {
-    /// The command.
-    pub command: Command,
+    /// The command's plan.
+    pub plan: Plan,
     /// Whether the command is part of the payload. A read that waits for earlier writes on its connection is not: only
     /// this replica executes it, at its position in the batch.
     pub is_ordered: bool,
@@ -53,8 +53,8 @@ pub struct LocalCommand {
 
 impl LocalCommand {
     /// Wraps a command of the payload.
-    pub fn ordered(command: Command) -> LocalCommand {
-        LocalCommand { command, is_ordered: true, stopwatch: None }
+    pub fn ordered(plan: Plan) -> LocalCommand {
+        LocalCommand { plan, is_ordered: true, stopwatch: None }
     }
 
     /// Starts the stopwatch, if there is one.
@@ -88,17 +88,20 @@ impl BatchEncoder {
     ///
     /// # Panics
     /// If there are more than [`MAX_COMMANDS`].
-    pub fn encode(&mut self, commands: &[LocalCommand], hash: impl Fn(Key<'_>) -> KeyHash) -> (Content, Bytes) {
-        let ordered = || commands.iter().filter(|local| local.is_ordered).map(|local| &local.command);
-        let count = ordered().count();
-        assert!(count <= MAX_COMMANDS && ordered().all(Command::is_flat), "a logged batch must be decodable");
-        let mut plain = Vec::with_capacity(PREFIX_LEN + ordered().map(Command::size).sum::<usize>());
-        let tag = 2 * ordered().map(Command::since).fold(Since::Always, Ord::max) as u16;
+    pub fn encode(&mut self, commands: &[LocalCommand]) -> (Content, Bytes) {
+        let ordered = || commands.iter().filter(|local| local.is_ordered).map(|local| &local.plan);
+        let (mut count, mut size, mut since) = (0, 0, Since::Always);
+        for plan in ordered() {
+            assert!(count < MAX_COMMANDS && plan.command().is_flat(), "a logged batch must be decodable");
+            (count, size, since) = (count + 1, size + plan.size(), since.max(plan.since()));
+        }
+        let mut plain = Vec::with_capacity(PREFIX_LEN + size);
+        let tag = 2 * since as u16;
         plain = extend(plain, &tag);
         let start = plain.len();
         plain = extend(plain, &(count as u32));
-        for command in ordered() {
-            plain = extend(plain, command);
+        for plan in ordered() {
+            plain = extend(plain, plan.command());
         }
         let payload = match self.compression.compress(&plain[start..]) {
             Some(compressed) => {
@@ -109,29 +112,37 @@ impl BatchEncoder {
             }
             None => Bytes::from(plain.into_boxed_slice()),
         };
-        (content_of(&payload, Digests::of(ordered(), hash)), payload)
+        (content_of(&payload, ordered()), payload)
     }
 }
 
 /// Encodes a batch that ends with an [`Apply`](command::Apply), without holding its uncompressed form in memory.
 /// Returns `None` if the payload would have more than `max_len` bytes.
-fn encode_large(commands: &[&Command], max_len: usize) -> Option<(Content, Bytes)> {
+fn encode_large(plans: &[&Plan], max_len: usize) -> Option<(Content, Bytes)> {
+    let commands = &Vec::from_iter(plans.iter().map(|plan| plan.command()));
     let plain_len = postcard::serialize_with_flavor(commands, postcard::ser_flavors::Size::default()).ok()?;
     if plain_len > MAX_PLAIN_LEN {
         return None;
     }
-    let since = commands.iter().map(|command| command.since()).max()?;
+    let since = plans.iter().map(|plan| plan.since()).max()?;
     let mut prefix = extend(Vec::new(), &(2 * since as u16 + 1));
     prefix.extend_from_slice(&(plain_len as u32).to_le_bytes());
     let payload = Bytes::from(compression::compress_bounded(prefix, commands, max_len).ok()?);
-    Some((content_of(&payload, Digests::Everything), payload))
+    Some((content_of(&payload, plans.iter().copied()), payload))
 }
 
-fn content_of(payload: &[u8], digests: Digests) -> Content {
-    // Batches without an admission, such as sweeps, write a tombstone for each key.
-    let keys = if let Digests::Keys(keys) = &digests { keys.len() } else { 0 };
-    let max_written = (plain_len(payload) as u64) + keys as u64 * record_len(1, 0);
-    Content::Commands { payload_len: payload.len() as u32, payload_crc: crc32fast::hash(payload), max_written, digests }
+fn content_of<'p>(payload: &[u8], plans: impl Iterator<Item = &'p Plan> + Clone) -> Content {
+    let digests = Digests::of(plans.clone());
+    let keys = if let Digests::Keys(keys) = &digests { keys.len() as u64 } else { 0 };
+    let (commands, fixed_work) = plans.fold((0, 0), |(count, work), plan| (count + 1, work + plan.fixed_work()));
+    Content::Commands {
+        payload_len: payload.len() as u32,
+        payload_crc: crc32fast::hash(payload),
+        // Batches without an admission, such as sweeps, write a tombstone for each key.
+        max_written: plain_len(payload) as u64 + keys * record_len(1, 0),
+        work: u32::try_from(fixed_work + KEY_WORK * keys.max(commands)).unwrap_or(u32::MAX),
+        digests,
+    }
 }
 
 /// Why a payload cannot be decoded.
@@ -151,11 +162,16 @@ impl From<PayloadError> for Fault {
 /// # Errors
 /// The payload is malformed or of another version. Length fields are not trusted for large allocations.
 pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
+    decode_as(payload, |command, _| command)
+}
+
+/// Like [`decode`], but passes each command through `convert`, with the bytes of its encoding.
+fn decode_as<T>(payload: &Bytes, convert: impl Fn(Command, usize) -> T) -> Result<Vec<T>, PayloadError> {
     let fail = |what: String| PayloadError(what);
     let (tag, body) = postcard::take_from_bytes::<u16>(payload).map_err(|error| fail(error.to_string()))?;
     ClusterVersion::try_from(tag / 2).map_err(|release| fail(format!("it holds commands of {release}")))?;
     if tag.is_multiple_of(2) {
-        return decode_plain(&payload.slice(payload.len() - body.len()..));
+        return decode_plain(&payload.slice(payload.len() - body.len()..), convert);
     }
     let (len, compressed) = body.split_first_chunk::<4>().ok_or_else(|| fail("truncated length field".into()))?;
     let len = u32::from_le_bytes(*len) as usize;
@@ -163,7 +179,7 @@ pub fn decode(payload: &Bytes) -> Result<Vec<Command>, PayloadError> {
     if len > MAX_PLAIN_LEN || len / (1 << 17) > compressed.len() {
         return Err(fail(format!("invalid uncompressed length {len}")));
     }
-    decode_plain(&compression::decompress(compressed, len).map_err(|error| fail(error.to_string()))?.into())
+    decode_plain(&compression::decompress(compressed, len).map_err(|error| fail(error.to_string()))?.into(), convert)
 }
 
 /// Returns the bytes of a payload without its compression.
@@ -174,7 +190,7 @@ pub(crate) fn plain_len(payload: &[u8]) -> usize {
     }
 }
 
-fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {
+fn decode_plain<T>(plain: &Bytes, convert: impl Fn(Command, usize) -> T) -> Result<Vec<T>, PayloadError> {
     let fail = |error: postcard::Error| PayloadError(error.to_string());
     let (count, mut rest) = postcard::take_from_bytes::<u32>(plain).map_err(fail)?;
     if count as usize > MAX_COMMANDS {
@@ -184,7 +200,7 @@ fn decode_plain(plain: &Bytes) -> Result<Vec<Command>, PayloadError> {
     command::share(plain, || {
         for _ in 0..count {
             let (command, after) = postcard::take_from_bytes::<Command>(rest).map_err(fail)?;
-            commands.push(command);
+            commands.push(convert(command, rest.len() - after.len()));
             rest = after;
         }
         Ok(())
@@ -220,6 +236,9 @@ pub enum Refusal {
         /// For how many milliseconds its call has run.
         run_ms: u32,
     },
+    /// `SCRIPT KILL` has ended a request that ran no script. It must not be carried out in another way.
+    #[error("{0}")]
+    Killed(String),
 }
 
 /// Why a write has no reply. The variant, not the text, says whether it may take effect.
@@ -261,7 +280,7 @@ pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), DecodeError>
     Ok(())
 }
 
-/// Verifies a payload against its header and decodes its commands.
+/// Verifies a payload against its header and plans its commands for a cluster with this `seed`.
 ///
 /// # Errors
 /// Returns what `corrupt` makes of a length or checksum that differs from the header's, or [`Fault::Incompatible`] if
@@ -269,10 +288,11 @@ pub(crate) fn check(header: &Header, payload: &Bytes) -> Result<(), DecodeError>
 pub(crate) fn commands(
     header: &Header,
     payload: &Bytes,
+    seed: u64,
     corrupt: impl FnOnce(DecodeError) -> Fault,
 ) -> Result<Vec<LocalCommand>, Fault> {
     check(header, payload).map_err(corrupt)?;
-    Ok(decode(payload)?.into_iter().map(LocalCommand::ordered).collect())
+    Ok(decode_as(payload, |command, len| LocalCommand::ordered(Plan::of_encoded(command, len, seed)))?)
 }
 
 impl crate::types::header::BatchId {
@@ -287,8 +307,7 @@ mod tests {
     use super::{BatchEncoder, Content, Digests, Fault, Header, LocalCommand, decode, extend};
     use crate::types::header::BatchId;
     use proptest::prelude::*;
-    use skink_engine::command::{Action, Command, DatabaseCommand};
-    use skink_engine::key::KeyHash;
+    use skink_engine::command::{Action, Command, DatabaseCommand, Plan};
     use skink_engine::testing::strategies;
     use skink_engine::version::ClusterVersion;
 
@@ -302,7 +321,7 @@ mod tests {
     }
 
     fn ordered(commands: &[Command]) -> Vec<LocalCommand> {
-        commands.iter().map(|command| LocalCommand::ordered(command.clone())).collect()
+        commands.iter().map(|command| LocalCommand::ordered(Plan::new(command.clone(), 1))).collect()
     }
 
     #[test]
@@ -312,9 +331,10 @@ mod tests {
         {
             let payload = extend(Vec::new(), &(tag, 1_u32, [u32::MAX; 4]));
             let (payload_len, payload_crc) = (payload.len() as u32, crc32fast::hash(&payload));
-            let content = Content::Commands { payload_len, payload_crc, max_written: 0, digests: Digests::Everything };
+            let content =
+                Content::Commands { payload_len, payload_crc, max_written: 0, work: 0, digests: Digests::Everything };
             let header = Header { id: BatchId { proxy: 1, incarnation: 1, sequence: 1 }, time_ms: 0, content };
-            let fault = super::commands(&header, &payload.into(), |what| panic!("{what}")).unwrap_err();
+            let fault = super::commands(&header, &payload.into(), 1, |what| panic!("{what}")).unwrap_err();
             assert!(matches!(&fault, Fault::Incompatible { .. } if fault.to_string().contains(says)), "{fault}");
         }
     }
@@ -324,7 +344,7 @@ mod tests {
         let old = Command::from(DatabaseCommand::FlushAll);
         let new = Command::from(Action::Finalize(ClusterVersion::Next));
         for (commands, tag) in [(vec![old.clone()], 18), (vec![old.clone(), new, old], 20)] {
-            let (_, payload) = BatchEncoder::default().encode(&ordered(&commands), |key| KeyHash::of(key, 1));
+            let (_, payload) = BatchEncoder::default().encode(&ordered(&commands));
             assert_eq!((payload[0], decode(&payload).unwrap()), (tag, commands));
         }
     }
@@ -335,8 +355,9 @@ mod tests {
         fn payload_round_trips(commands in commands(0..50), repeat in 1_usize..20) {
             let commands: Vec<Command> = std::iter::repeat_n(commands, repeat).flatten().collect();
             let mut local = ordered(&commands);
-            local.push(LocalCommand { command: Command::from(DatabaseCommand::Count), is_ordered: false, stopwatch: None });
-            let (_, payload) = BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1));
+            let plan = Plan::new(DatabaseCommand::Count.into(), 1);
+            local.push(LocalCommand { plan, is_ordered: false, stopwatch: None });
+            let (_, payload) = BatchEncoder::default().encode(&local);
             prop_assert_eq!(decode(&payload).unwrap(), commands);
         }
 
@@ -344,7 +365,8 @@ mod tests {
         #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
         fn large_payload_round_trips_unless_it_is_too_long(commands in commands(0..50)) {
             let commands = [commands, vec![DatabaseCommand::FlushAll.into()]].concat();
-            let encode = |max_len| super::encode_large(&Vec::from_iter(&commands), max_len);
+            let local = ordered(&commands);
+            let encode = |max_len| super::encode_large(&Vec::from_iter(local.iter().map(|it| &it.plan)), max_len);
             let (_, payload) = encode(usize::MAX).unwrap();
             prop_assert!(encode(payload.len()).is_some() && encode(payload.len() - 1).is_none());
             prop_assert_eq!(decode(&payload).unwrap(), commands);
@@ -360,7 +382,7 @@ mod tests {
 
         #[test]
         fn truncated_payload_is_rejected(commands in commands(1..20), cut in any::<proptest::sample::Index>()) {
-            let (_, payload) = BatchEncoder::default().encode(&ordered(&commands), |key| KeyHash::of(key, 1));
+            let (_, payload) = BatchEncoder::default().encode(&ordered(&commands));
             prop_assert!(decode(&payload.slice(..cut.index(payload.len()))).is_err());
         }
     }

@@ -79,7 +79,7 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, EventClass, KeyspaceCommand, WriteKind};
+use skink_engine::command::{Action, Command, EventClass, KeyspaceCommand, Plan, WriteKind};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
 use skink_engine::key::{KeyBuf, SegmentId};
@@ -621,7 +621,8 @@ impl Node {
         if let Err(fault) = cx.engine.disk_space().check_disk_space(WriteKind::LogOnly) {
             return cx.emit(Output::Answer(reply, Err(Refusal::DiskFull(fault.to_string()).into())));
         }
-        let batch = ordering.own_batch(cx, vec![Action::Finalize(cx.engine.supported_version()).into()]);
+        let batch =
+            ordering.own_batch(vec![cx.engine.store().plan(Action::Finalize(cx.engine.supported_version()).into())]);
         self.admit(OWN_PROXY, batch, reply);
     }
 
@@ -663,16 +664,16 @@ impl Node {
             return;
         }
         let max_len = crate::batch::max_len(engine, Some(MAX_SWEEP_BYTES / 8));
-        let (mut commands, mut len) = (Vec::new(), 0);
+        let (mut commands, mut len, seed) = (Vec::new(), 0, engine.store().seed());
         // One command per key, so that executing one out of order does not depend on the other keys.
         for key in keys {
-            let command = Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] });
-            let size = command.size();
+            let plan = Plan::new(Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }), seed);
+            let size = plan.size();
             if len + size > max_len {
                 self.propose_within_capacity(std::mem::take(&mut commands), None);
                 len = 0;
             }
-            commands.push(command);
+            commands.push(plan);
             len += size;
         }
         self.propose_within_capacity(commands, None);
@@ -682,18 +683,19 @@ impl Node {
     /// and has capacity.
     pub fn propose_cleanup(&mut self, commands: Vec<Command>, reply: Option<BatchReply>) {
         if self.core.ordering.leads() {
-            self.propose_within_capacity(commands, reply);
+            let plans = commands.into_iter().map(|command| self.core.cx.engine.store().plan(command));
+            self.propose_within_capacity(plans.collect(), reply);
         }
     }
 
-    fn propose_within_capacity(&mut self, commands: Vec<Command>, reply: Option<BatchReply>) {
+    fn propose_within_capacity(&mut self, plans: Vec<Plan>, reply: Option<BatchReply>) {
         let core = &mut self.core;
         // With a full disk or without a quorum, the same keys would be proposed again and again.
         let (count, bytes) = core.ordering.batches.unawaited();
         let has_capacity = !core.lacks_disk_space() && count < MAX_SWEEPS && bytes < MAX_SWEEP_BYTES;
         // During replay, keys that have expired in the old state are removed by the sweeps among the old commands.
         if core.refusal().is_none() && has_capacity && !core.is_replaying() {
-            let batch = core.ordering.own_batch(&core.cx, commands);
+            let batch = core.ordering.own_batch(plans);
             self.propose(OWN_PROXY, batch, reply);
         }
     }
@@ -765,7 +767,8 @@ impl Node {
     }
 
     /// Handles corruption that a read or background work has found. A member of a cluster repairs a segment as soon as
-    /// a peer can help; see [`Node::wants_restart`]. Any replica replaces a manifest, without which it could not restart.
+    /// a peer can help; see [`Node::wants_restart`]. Any replica replaces a manifest, without which it could not
+    /// restart.
     pub fn on_corruption(&mut self, fault: Fault) {
         if self.core.cx.engine.checkpoints().is_of_newest_manifest(&fault) {
             return self.checkpoints.cut_between_markers(&mut self.core);

@@ -63,12 +63,12 @@ pub use script_threads::Interpreter;
 pub use statistics::Statistics;
 
 use crate::batch::Refusal;
-use crate::batch::admission::{Admission, Basis, Denial, KeyGrowth, Reservation};
+use crate::batch::admission::{Admission, Basis, Denial, Reservation};
 use crate::parallelizer::pool::TimeSlices;
 use job::Job;
 use parking_lot::Mutex;
 use shared::Shared;
-use skink_engine::command::{Demand, WriteKind};
+use skink_engine::command::{Demand, KeyGrowth, WriteKind};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use standalone::Standalone;
@@ -104,7 +104,7 @@ impl Replica {
     }
 
     /// Returns the admission control for writes.
-    pub fn admission(&self) -> &Admission {
+    pub fn admission(&self) -> &Arc<Admission> {
         &self.shared.admission
     }
 

@@ -8,8 +8,7 @@
 //! | Module | Duty |
 //! | --- | --- |
 //! | This file | The event loop |
-//! | [`dispatch`] | The checks and the ordering that every request passes |
-//! | [`slots`] | Those of the checks that a shard adds |
+//! | [`dispatch`] | Passing a request through the [gate](crate::gate), and deciding when it starts |
 //! | [`handlers`] | The choice of the part that handles a request |
 //! | [`data`] | Commands on keys, scripts, statements and transactions |
 //! | [`session`] | The client's user, options and subscriptions |
@@ -17,7 +16,7 @@
 //! | [`deliveries`] | The confirmation and return of popped jobs |
 //! | [`pipeline`] | Buffers, unanswered requests and the order of replies |
 //!
-//! Only the first four see the whole [`Connection`]. To bound memory, the server stops reading from a client that
+//! Only the first three see the whole [`Connection`]. To bound memory, the server stops reading from a client that
 //! sends faster than it reads, unless that would be a [deadlock](pipeline::deadlock).
 
 mod admin;
@@ -29,7 +28,6 @@ mod handlers;
 mod pipeline;
 mod sentinel;
 mod session;
-mod slots;
 
 pub(crate) use sentinel::SentinelConnection;
 
@@ -51,19 +49,20 @@ use admin::lease::Lease;
 use admin::{backup, export};
 use data::blocking::{self, Blocking};
 use data::scripts::ScriptCalls;
-use data::scripts::aborts::Caller;
+use data::scripts::aborts::Submitter;
 use data::statements::PendingStatements;
 use data::transaction::Transaction;
 use data::watch::Watches;
 use deliveries::Deliveries;
 use drain::{Drain, Stage};
 use pipeline::Pipeline;
-use pipeline::deadlock::{DeadlockWatch, Verdict};
+use pipeline::deadlock::{DeadlockWatch, Resolution};
 use pipeline::input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
 use pipeline::operation::OperationResult;
 use pipeline::output::OutputBudget;
 use session::auth::Auth;
 use session::{Session, local, monitor, pubsub};
+use skink_engine::command::{Command, Plan};
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::RequestClock;
 use std::io;
@@ -74,6 +73,8 @@ use std::time::Duration;
 
 /// Number of requests to start before yielding to other connections.
 const MAX_BURST: usize = 128;
+/// Unsent replies of up to this many bytes are about to be sent, and are not reported in `CLIENT LIST`.
+const SHORT_OUTPUT: usize = 4 << 10;
 
 const SEARCH_CANCELLED: &str =
     "ERR the search was cancelled because the client closed its side of the connection; keep it open until the reply";
@@ -110,6 +111,10 @@ impl ThreadContext {
             input_budget,
             output_budget,
         }
+    }
+
+    fn plan(&self, command: Command) -> Plan {
+        self.server.replica.engine().store().plan(command)
     }
 
     /// Counts a refusal as this server's failure, unless the write was only too large for a disk with space. A worker
@@ -201,7 +206,7 @@ impl Connection {
             }
             self.pipeline.collect_replies();
             while let Some(error) = self.pipeline.take_exceeded_limit() {
-                Caller::of(&self.auth).report_abort(&self.context.server, None, &error.to_string());
+                Submitter::of(&self.auth).report_abort(&self.context.server, None, &error.to_string());
             }
             let has_more = self.start_burst();
             self.publish_usage();
@@ -287,7 +292,7 @@ impl Connection {
             queued: self.transaction.queued(),
             queued_bytes: self.transaction.bytes(),
             input_bytes: self.input.buffered(),
-            output_bytes: self.pipeline.output().len(),
+            output_bytes: Some(self.pipeline.output().len()).filter(|len| *len > SHORT_OUTPUT).unwrap_or(0),
             protocol: self.pipeline.output().version(),
             database: self.session.database().unwrap_or_default(),
             stale_reads: self.session.stale_reads(),
@@ -309,7 +314,7 @@ impl Connection {
     /// Starts the next complete request. Returns `false` if there is none.
     fn start_next(&mut self) -> bool {
         if let Some(changes) = self.uncommitted.take_if(|_| !self.pipeline.has_deferred()) {
-            if self.pipeline.has_answered_with_array() { self.apply(changes) } else { self.subscriptions.roll_back() }
+            if self.pipeline.has_committed() { self.apply(changes) } else { self.subscriptions.roll_back() }
         }
         if !self.auth.follow_users() {
             return false;
@@ -319,7 +324,7 @@ impl Connection {
             self.pipeline.calls_mut().now();
             self.execute(request);
         } else if let Some((command, shape)) = self.statements.pop() {
-            self.execute(Request::Execute { command, shape });
+            self.execute(Request::Execute { command: self.context.plan(command), shape });
         } else if self.state == State::Draining {
             return false;
         } else {
@@ -378,7 +383,10 @@ impl Connection {
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
             let unsent = self.pipeline.output().len();
-            progressed |= self.pipeline.output_mut().poll_send(cx, &mut self.socket)?.is_ready();
+            let has_sent = self.pipeline.output_mut().poll_send(cx, &mut self.socket)?.is_ready();
+            // After a short reply to the last request, another turn of the loop would find nothing to do.
+            let is_done = unsent <= SHORT_OUTPUT && !was_blocked && self.state == State::Open;
+            progressed |= has_sent && !(is_done && self.pipeline.is_finished());
             self.context.counters.output_bytes.add((unsent - self.pipeline.output().len()) as u64);
         }
         let _ = self.pipeline.consumer().poll_arrival(cx, &self.socket);
@@ -436,9 +444,9 @@ impl Connection {
             return Poll::Pending;
         }
         let (backlog, output) = (self.input.backlog_mut(), self.pipeline.output_mut());
-        let verdict = self.deadlock.poll(cx, &mut self.socket, backlog, output)?;
+        let resolution = self.deadlock.poll(cx, &mut self.socket, backlog, output)?;
         self.publish_usage();
-        if ready!(verdict) == Verdict::Continue {
+        if ready!(resolution) == Resolution::Continue {
             return Poll::Ready(Ok(()));
         }
         if self.context.server.warning_limiter.may_log() {
@@ -480,11 +488,13 @@ impl Connection {
                 Err(WriteError::Refused(Refusal::ScriptAborted { run_ms, .. })) => {
                     Some(Duration::from_millis((*run_ms).into()))
                 }
-                Err(WriteError::Refused(Refusal::Rejected(_)) | WriteError::Uncertain(_)) => None,
+                Err(WriteError::Refused(Refusal::Rejected(_) | Refusal::Killed(_)) | WriteError::Uncertain(_)) => None,
                 Err(_) => Some(Duration::ZERO),
             };
             let invalid = |error| WriteError::Uncertain(format!("the leader's answer is invalid: {error}"));
-            self.pipeline.answer_script_call(outcome.and_then(|answer| answer.into_reply().map_err(invalid)), run_time);
+            let is_commit = outcome.as_ref().is_ok_and(|answer| answer.is_commit);
+            let outcome = outcome.and_then(|answer| answer.into_reply().map_err(invalid));
+            self.pipeline.answer_script_call(outcome, is_commit, run_time);
         }
         true
     }

@@ -7,6 +7,7 @@
 //! | `server` | Startup, shutdown, the listeners and the IO threads |
 //! | `connection` | One client: decodes and dispatches its requests, and writes the replies in order |
 //! | [`script`] | Lua scripts: the calls that connections send, and how the leader runs them |
+//! | `gate` | The checks that every request passes, in order |
 //! | `observability` | `INFO`, `SHOW`, alarms, metrics, health checks and the web console |
 //! | `context` | State shared by all threads, and `CONFIG SET` |
 //! | `discovery` | How clients find a server: the Sentinel port and the Redis Cluster protocol |
@@ -24,6 +25,7 @@ mod config;
 mod connection;
 mod context;
 mod discovery;
+mod gate;
 mod history;
 mod net;
 mod observability;

@@ -33,9 +33,9 @@ use overlap::Overlap;
 use quota::{InFlightTotals, Quota};
 use reads::{ReadQueue, Reads};
 use reply_memory::{ReplyAccount, UnitReplies};
-use skink_engine::command::{Command, Reply};
+use skink_engine::command::{Cost, KeyGrowth, Plan, Reply};
 use skink_engine::error::Fault;
-use skink_replication::batch::admission::Reservation;
+use skink_replication::batch::admission::{Reservation, SmallWrite, SmallWrites};
 use skink_replication::batch::{BatchEncoder, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
 use skink_replication::node::{ReadView, ReadyReads};
 use skink_replication::runtime::{Replica, RequestClock};
@@ -89,7 +89,8 @@ impl Mailbox {
         }
         let next = replies.pop_front_if(|next| next.is_some()).flatten();
         if next.is_some() {
-            self.account.taken.fetch_add(1, Ordering::Relaxed);
+            // Only this thread writes it.
+            self.account.taken.store(self.taken() + 1, Ordering::Relaxed);
         }
         if let Some(Completion::ReadReady(_) | Completion::Read(..)) = next {
             self.reads.taken();
@@ -137,6 +138,13 @@ impl Mailbox {
         Poll::Pending
     }
 
+    /// Waits for the outcome of the next command. No reads may have been queued.
+    pub async fn next_reply(&self) -> Result<Reply, WriteError> {
+        std::future::poll_fn(|cx| self.poll(cx)).await;
+        let Some(Completion::Reply(result, _)) = self.take() else { unreachable!("a command gets a reply") };
+        result
+    }
+
     /// Registers the caller's waker for any completion, not only the next reply.
     pub fn listen(&self, context: &mut Context<'_>) {
         let waker = self.waker.take().filter(|waker| waker.will_wake(context.waker()));
@@ -182,21 +190,64 @@ struct InFlight {
     sent: Instant,
 }
 
+/// A command for the log, and what goes with it.
+pub struct Submission {
+    local: LocalCommand,
+    /// The approximate bytes of the command and its reply.
+    bytes: usize,
+    funding: Funding,
+    observer: Option<Observer>,
+}
+
+/// What holds the disk space of a command until it has been executed or has failed.
+pub enum Funding {
+    /// Nothing: it writes no records, or is needed to free space.
+    None,
+    /// The credit of its batch.
+    Credit(SmallWrite),
+    /// A reservation of its own.
+    Reserved(Box<Reservation>),
+}
+
+impl Submission {
+    /// Creates a submission that counts `bytes` against its connection. A read only follows the connection's earlier
+    /// writes, and is not ordered.
+    #[inline]
+    pub fn new(plan: Plan, bytes: usize, funding: Funding) -> Submission {
+        let local = LocalCommand { is_ordered: !plan.is_read_only(), plan, stopwatch: None };
+        Submission { local, bytes, funding, observer: None }
+    }
+
+    /// Creates the submission of a write that needs no space for its reply.
+    pub fn of_write(plan: Plan, reservation: Option<Reservation>) -> Submission {
+        let size = plan.size();
+        Submission::new(plan, size, reservation.map_or(Funding::None, |it| Funding::Reserved(Box::new(it))))
+    }
+
+    /// Sets the observer of the command's outcome.
+    #[inline]
+    pub fn observed_by(self, observer: Option<Observer>) -> Submission {
+        Submission { observer, ..self }
+    }
+
+    /// Sets the stopwatch of the command's execution.
+    #[inline]
+    pub fn timed_by(mut self, stopwatch: Option<Stopwatch>) -> Submission {
+        self.local.stopwatch = stopwatch;
+        self
+    }
+}
+
 /// A command that is not in a batch yet.
 struct Pending {
-    /// [`Command::size`], which is too slow to compute at every step.
-    size: usize,
-    local: LocalCommand,
+    submission: Submission,
     owner: Rc<Mailbox>,
     /// The position of its reply in the mailbox.
     position: u64,
-    bytes: usize,
     /// Its arrival time, or slightly earlier.
     since: Instant,
     /// The same on the request clock.
     request_time: Duration,
-    observer: Option<Observer>,
-    reservation: Option<Reservation>,
 }
 
 /// A result from the replica.
@@ -235,6 +286,7 @@ pub struct Proxy {
     max_batch_len: usize,
     quota: Quota,
     state: RefCell<State>,
+    small_writes: RefCell<SmallWrites>,
     /// Bytes of buffered replies, from commands and from reads executed in the barrier's callback.
     held: Arc<AtomicUsize>,
     has_pending: Notify,
@@ -261,6 +313,7 @@ impl Proxy {
         let (held, active_connections) = (Arc::default(), Cell::default());
         let proxy = Proxy {
             id,
+            small_writes: RefCell::new(SmallWrites::new(Arc::clone(replica.admission()), proxies)),
             replica,
             request_clock,
             max_batch_len,
@@ -282,17 +335,25 @@ impl Proxy {
         self.active_connections.set(active_connections);
     }
 
-    /// Queues a connection's command. `is_ordered` is false for a read that only has to follow the connection's earlier
-    /// writes. `bytes` is the approximate size of the command and its reply.
-    pub fn submit(&self, command: Command, is_ordered: bool, size: usize, bytes: usize, mailbox: &Rc<Mailbox>) {
-        let mut state = self.state.borrow_mut();
-        let local = LocalCommand { command, is_ordered, stopwatch: None };
+    /// Admits a write on the credit of the next batch, if it is small and fits. It must then be submitted.
+    #[inline]
+    pub fn admit_small_write(&self, plan: &Plan) -> Option<SmallWrite> {
+        if self.replica.is_stalled() { None } else { self.small_writes.borrow_mut().admit(plan) }
+    }
+
+    /// Estimates a command's cost after the writes in flight.
+    pub fn estimate(&self, plan: &Plan) -> (Cost, KeyGrowth) {
+        self.replica.admission().estimate(plan, self.small_writes.borrow().unbatched_len())
+    }
+
+    /// Queues a connection's command, behind its earlier ones.
+    #[inline]
+    pub fn submit(&self, submission: Submission, mailbox: &Rc<Mailbox>) {
+        let (mut state, bytes) = (self.state.borrow_mut(), submission.bytes);
         // Read the clock once for all commands that arrive before the next flush.
         let (since, request_time) = *state.turn.get_or_insert_with(|| (Instant::now(), self.request_clock.now()));
         let (owner, position) = (Rc::clone(mailbox), mailbox.reserve());
-        let pending =
-            Pending { local, owner, position, size, bytes, since, request_time, observer: None, reservation: None };
-        state.pending.push_back(pending);
+        state.pending.push_back(Pending { submission, owner, position, since, request_time });
         state.bytes += bytes;
         let was_short = state.pending_bytes < MAX_BATCH_BYTES;
         state.pending_bytes += bytes;
@@ -302,26 +363,11 @@ impl Proxy {
         }
     }
 
-    /// Sets the observer of the command that was just submitted.
-    pub fn observe_last(&self, observer: Observer) {
-        if let Some(last) = self.state.borrow_mut().pending.back_mut() {
-            last.observer = Some(observer);
-        }
-    }
-
-    /// Keeps the reservation of the write that was just submitted, until it has been executed or has failed.
-    #[inline]
-    pub fn reserve_last(&self, reservation: Reservation) {
-        if let Some(last) = self.state.borrow_mut().pending.back_mut() {
-            last.reservation = Some(reservation);
-        }
-    }
-
-    /// Sets the stopwatch of the command that was just submitted.
-    pub fn time_last(&self, stopwatch: Stopwatch) {
-        if let Some(last) = self.state.borrow_mut().pending.back_mut() {
-            last.local.stopwatch = Some(stopwatch);
-        }
+    /// Submits a command that belongs to no connection's queue, and waits for its outcome.
+    pub async fn execute(&self, submission: Submission) -> Result<Reply, WriteError> {
+        let mailbox = Rc::default();
+        self.submit(submission, &mailbox);
+        mailbox.next_reply().await
     }
 
     /// Returns the bytes of unanswered requests plus buffered replies.
@@ -368,8 +414,9 @@ impl Proxy {
         self.fail_if_stalled();
         let now = Instant::now();
         self.flush_reads(now);
-        let mut state = self.state.borrow_mut();
+        let (mut state, mut small_writes) = (self.state.borrow_mut(), self.small_writes.borrow_mut());
         state.turn = None;
+        small_writes.end_turn();
         while !state.pending.is_empty() && self.has_capacity(&state, now) {
             let count = state.pending.len().min(MAX_BATCH_COMMANDS);
             let (mut commands, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
@@ -379,24 +426,31 @@ impl Proxy {
             let mut reservations = None;
             // Two limits apply: the batch must fit the WAL, and all its replies are in memory at once.
             while commands.len() < MAX_BATCH_COMMANDS && len.max(bytes) < MAX_BATCH_BYTES {
-                let next_len = state.pending.front().map_or(0, |next| next.size);
+                let next_len = state.pending.front().map_or(0, |next| next.submission.local.plan.size());
                 if !commands.is_empty() && len + next_len > self.max_batch_len {
                     break;
                 }
-                let Some(mut next) = state.pending.pop_front() else { break };
-                len += next_len;
-                bytes += next.bytes;
-                until = next.request_time;
-                observers.extend(next.observer.map(|observer| (commands.len(), observer)));
-                if let Some(reservation) = next.reservation {
-                    reservation.add_to_batch(&mut next.local.command, count, &mut reservations);
+                let Some(Pending { submission, owner, position, request_time, .. }) = state.pending.pop_front() else {
+                    break;
+                };
+                let Submission { mut local, bytes: next_bytes, funding, observer } = submission;
+                (len, bytes, until) = (len + next_len, bytes + next_bytes, request_time);
+                if let Some(observer) = observer {
+                    observers.push((commands.len(), observer));
                 }
-                commands.push(next.local);
-                owners.push((next.owner, next.position));
+                match funding {
+                    Funding::None => {}
+                    Funding::Credit(write) => small_writes.add_to_batch(write, &mut local.plan, count),
+                    Funding::Reserved(reservation) => {
+                        reservation.add_to_batch(&mut local.plan, count, &mut reservations)
+                    }
+                }
+                commands.push(local);
+                owners.push((owner, position));
             }
+            small_writes.close_batch(&mut reservations);
             state.pending_bytes -= bytes;
-            let engine = self.replica.engine();
-            let (mut content, payload) = state.encoder.encode(&commands, |key| engine.store().hash(key));
+            let (mut content, payload) = state.encoder.encode(&commands);
             if let Some(reservations) = &reservations {
                 content.set_max_written(reservations.max_written());
             }

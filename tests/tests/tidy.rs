@@ -17,6 +17,7 @@ const NESTED_LAYERS: [&[&str]; 4] = [
         "backup/archive",
         "backup/verify",
         "checkpoint/transfer",
+        "command/*",
         "directory/catalog",
         "directory/label",
         "directory/manifest",
@@ -94,7 +95,7 @@ fn code(line: &str) -> &str {
 /// Returns the `crate::` paths in the product code of `text`, with groups expanded and a `/` after each name.
 fn imported_paths(text: &str) -> BTreeSet<String> {
     let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let product: String = product.lines().map(code).collect();
+    let product = String::from_iter(product.lines().map(code)).replace("(in crate::", "");
     let mut paths = BTreeSet::new();
     for rest in product.split("crate::").skip(1) {
         let (mut path, mut groups) = (String::new(), Vec::new());
@@ -128,7 +129,11 @@ fn imports(sources: &[(&str, &str)], nested: &[&str]) -> BTreeMap<String, BTreeS
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (file, text) in sources {
         let parent = file.trim_end_matches(|c| c != '/').replace('/', "::");
-        let paths = imported_paths(&text.replace("super::", &format!("crate::{parent}")));
+        // A module that re-exports an item of its child would otherwise hide a cycle through that item.
+        let own = file.trim_end_matches(".rs").replace('/', "::");
+        let text =
+            text.replace("super::", &format!("crate::{parent}")).replace("pub use ", &format!("use crate::{own}::"));
+        let paths = imported_paths(&text);
         imports
             .entry(module_of(file.trim_end_matches(".rs")))
             .or_default()

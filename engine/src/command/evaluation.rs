@@ -2,34 +2,23 @@
 //! work and reply bytes to the budget as they are produced.
 //!
 //! ```text
-//! evaluate --> Evaluation --> the command's family --> its tree, if it has one
-//!                 | reads a View, spends a Budget
-//!                 '--> Outcome: reply, effects, messages
+//! a family's code --> its Tree, if it has one --> Evaluation --> Outcome: reply, effects, messages
+//!                                                   | reads a View, spends a Budget
 //! ```
 //!
 //! The modules in this folder are the same for all data types.
 
-// What one evaluation uses.
 pub(super) mod budget;
 pub(super) mod missing;
+pub(super) mod tree;
 pub(super) mod view;
 
-// Several commands as one.
-pub(super) mod apply;
-pub(super) mod run;
-pub(super) mod stepwise;
-pub(super) mod transaction;
-mod write_set;
-
-// Reads outside the replicated log.
-pub(super) mod local_read;
-pub(super) mod pending;
-
 use super::encoding::shared;
-use super::{
-    Action, Command, CommandError, EvaluationSettings, EventClass, KeyEvent, Limit, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND,
-    Message, OpenTrees, Publish, Reply, Stored, TreeId, View,
-};
+use super::notification::{EventClass, KeyEvent, Message, Publish};
+use super::reply::sequence::{Item, Sequence};
+use super::reply::{CommandError, Reply};
+use super::settings::EvaluationSettings;
+use super::sizes::{Limit, MAX_KEY_LEN};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
 use crate::position::Revision;
@@ -37,6 +26,11 @@ use budget::{Allowance, Budget};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use tree::{OpenTrees, TreeId};
+use view::{Stored, View};
+
+/// The work of packing an item and of encoding it for the client, apart from its bytes.
+const WORK_PER_ITEM: u64 = 16;
 
 /// A change to the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,107 +108,11 @@ pub struct Context {
     pub max_value_len: usize,
 }
 
-/// Evaluates a command. The caller must keep the view unchanged until it has applied the effects.
-///
-/// # Errors
-/// Fails only on a fault of the view. A command error is returned as [`Reply::Failed`].
-pub fn evaluate(command: &Command, view: &dyn View, context: Context) -> Result<Outcome, Fault> {
-    evaluate_within(command, view, context, &mut Budget::new(context.max_value_len), None)
-}
-
-/// Like [`evaluate_with_work`], but if this replica is short of memory, the command has no effect and fails with
-/// [`CommandError::OutOfMemory`]. An ordered write must then be evaluated again (E2).
-#[inline]
-pub(crate) fn evaluate_locally(
-    command: &Command,
-    view: &dyn View,
-    context: Context,
-    trees: Option<&mut OpenTrees>,
-) -> Result<(Outcome, u64), Fault> {
-    evaluate_claiming(command, view, context, &mut Budget::local(context.max_value_len), trees)
-}
-
-/// Like [`evaluate_locally`], within a budget that claims memory.
+/// Runs `evaluate` with a new [`Evaluation`] on `database`, and collects what it produces.
 #[inline(always)]
-fn evaluate_claiming(
-    command: &Command,
-    view: &dyn View,
-    context: Context,
-    budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
-) -> Result<(Outcome, u64), Fault> {
-    let outcome = evaluate_within(command, view, context, budget, trees)?;
-    if let Some(error) = budget.out_of_memory {
-        return Ok((Outcome::without_effect(Reply::Failed(CommandError::OutOfMemory(error))), 0));
-    }
-    Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
-}
-
-/// Like [`evaluate`], but also returns the units of [work](Limit::Work) done. `trees` are those that earlier commands
-/// on this state have left open.
-pub(crate) fn evaluate_with_work(
-    command: &Command,
-    view: &dyn View,
-    context: Context,
-    trees: Option<&mut OpenTrees>,
-) -> Result<(Outcome, u64), Fault> {
-    // Only the replica of its client executes a read that waits behind writes.
-    let mut budget =
-        if command.is_read_only() { Budget::local(context.max_value_len) } else { Budget::new(context.max_value_len) };
-    let outcome = evaluate_within(command, view, context, &mut budget, trees)?;
-    Ok((outcome, budget.spent(Limit::Work).min(super::MAX_WORK)))
-}
-
-#[inline(always)]
-pub(super) fn evaluate_within(
-    command: &Command,
-    view: &dyn View,
-    context: Context,
-    budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
-) -> Result<Outcome, Fault> {
-    let mut result = match (command.check_keys_up_to(budget.max_keys()), &command.action) {
-        (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
-        (Ok(()), Action::Transaction(transaction)) => {
-            transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
-        }
-        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context) {
-            Some(reply) => Outcome::without_effect(reply),
-            None => Outcome {
-                reply: Reply::Written(context.revision),
-                effects: apply.effects.clone().into(),
-                messages: apply.messages.clone(),
-            },
-        }),
-        (Ok(()), _) => evaluate_part(command, view, context, budget, trees),
-    };
-    if let Some(limit) = command.max_written.map(|limit| u64::from(limit.get()))
-        && budget.records_len() > limit
-        && let Ok(outcome) = &mut result
-    {
-        enforce_reservation(command, budget, limit, outcome);
-    }
-    result
-}
-
-/// Cancels a command whose records exceed `limit` bytes.
-#[cold]
-fn enforce_reservation(command: &Command, budget: &Budget, limit: u64, outcome: &mut Outcome) {
-    // A transaction pays for every change to a record, but writes only the last. In a run, the effects of a single
-    // command are incomplete.
-    let needed = match command.is_transaction() {
-        true => outcome.effects.iter().map(Effect::record_len).sum(),
-        false => budget.records_len(),
-    };
-    if needed > limit && !outcome.reply.is_failure() {
-        *outcome = Outcome::without_effect(Reply::Failed(CommandError::OverReservation { needed }));
-    }
-}
-
-/// Evaluates a command that is not a transaction, on its own or inside one.
-#[inline]
-pub(super) fn evaluate_part(
-    command: &Command,
+pub(super) fn evaluate_with(
+    evaluate: impl FnOnce(&mut Evaluation<'_>) -> Evaluated,
+    database: Space,
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
@@ -224,7 +122,7 @@ pub(super) fn evaluate_part(
     let earlier_work = budget.all_work();
     let mut cx = Evaluation {
         view,
-        database: command.database,
+        database,
         context,
         trees,
         budget,
@@ -234,7 +132,7 @@ pub(super) fn evaluate_part(
         effects: Effects::new(),
         messages: Vec::new(),
     };
-    let result = command.action.evaluate(&mut cx).and_then(|reply| {
+    let result = evaluate(&mut cx).and_then(|reply| {
         // Charge whatever the command has put into its reply without paying for it in advance.
         let paid = cx.budget.spent(Limit::ReplyBytes) - before;
         cx.spend(Limit::ReplyBytes, (reply.data_len() as u64).saturating_sub(paid))?;
@@ -251,22 +149,6 @@ pub(super) fn evaluate_part(
         Ok(reply) => Ok(Outcome { reply, effects: cx.effects, messages: cx.messages }),
         Err(Stop::Failed(error)) => Ok(Outcome::without_effect(Reply::Failed(error))),
         Err(Stop::Fault(fault)) => Err(*fault),
-    }
-}
-
-impl Command {
-    /// Checks the limit on the keys that the command names.
-    ///
-    /// # Errors
-    /// There are too many.
-    pub fn check_keys(&self) -> Result<(), CommandError> {
-        self.check_keys_up_to(MAX_KEYS_PER_COMMAND)
-    }
-
-    pub(super) fn check_keys_up_to(&self, max: usize) -> Result<(), CommandError> {
-        let mut count = 0;
-        self.footprint(&mut |_, _| count += 1);
-        if count > max { Err(CommandError::TooManyKeys { max }) } else { Ok(()) }
     }
 }
 
@@ -418,10 +300,9 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    /// Deletes the keys of all databases. As in Redis, scripts stay loaded.
-    pub(super) fn flush_all(&mut self) -> Evaluated<()> {
+    /// Deletes all records of all spaces, including those that this command has written so far.
+    pub(super) fn delete_all_records(&mut self) {
         self.effects = smallvec::smallvec![Effect::Flush];
-        super::family::script_index::rewrite(self)
     }
 
     /// Returns an id that no other tree has ever had.
@@ -452,7 +333,7 @@ impl<'a> Evaluation<'a> {
         self.spend(Limit::WrittenBytes, len as u64)
     }
 
-    /// Returns the first revision of the [run] that this command is part of, if there is one.
+    /// Returns the first revision of the [run](super::execution::run) that this command is part of, if there is one.
     pub(super) fn pending_since(&self) -> Option<Revision> {
         self.trees.as_ref()?.pending_since
     }
@@ -530,5 +411,16 @@ impl<'a> Evaluation<'a> {
             let event = KeyEvent { name: event.into(), key: key.to_buf(), flags: self.settings.notifications };
             self.messages.insert(position, Message::Event(event));
         }
+    }
+}
+
+impl Sequence {
+    /// Appends an item, and charges it to the command.
+    #[inline]
+    pub(super) fn push(&mut self, cx: &mut Evaluation<'_>, item: Item<'_>) -> Evaluated<()> {
+        let before = self.packed_len();
+        self.pack(item);
+        cx.spend(Limit::Work, WORK_PER_ITEM)?;
+        cx.spend(Limit::ReplyBytes, (self.packed_len() - before) as u64)
     }
 }

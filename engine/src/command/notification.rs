@@ -4,12 +4,31 @@
 //! with its effects, like the messages that it publishes. They cost no budget, so the flags never change what a logged
 //! command does. A large call logs them, so they count toward its limits.
 
-use super::Publish;
+use super::encoding::shared;
 use crate::key::KeyBuf;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt::{self, Write};
+
+/// Publishes a message. Subscribers are not part of the state, so the reply is 0, which a server replaces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publish {
+    /// The channel, which belongs to no database.
+    pub channel: Bytes,
+    /// The message, which may be as long as a value.
+    #[serde(deserialize_with = "shared::bytes")]
+    pub message: Bytes,
+    /// Whether the channel is a shard channel. Those have a namespace of their own, and match no pattern.
+    pub is_sharded: bool,
+}
+
+impl Publish {
+    /// Estimates the bytes that the message takes in a queue.
+    pub fn size(&self) -> usize {
+        2 * size_of::<Publish>() + self.channel.len() + self.message.len()
+    }
+}
 use std::str::FromStr;
 use thiserror::Error;
 

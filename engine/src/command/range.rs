@@ -1,6 +1,6 @@
 //! Ranges of keys and queries over them.
 
-use super::Pattern;
+use super::pattern::Pattern;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;

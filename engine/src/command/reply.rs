@@ -2,11 +2,12 @@
 
 pub(super) mod sequence;
 
-use super::{Limit, Sequence};
+use super::sizes::Limit;
 use crate::env::memory::OutOfMemory;
 use crate::key::ValueType;
 use crate::position::Revision;
 use bytes::Bytes;
+use sequence::Sequence;
 use std::borrow::Cow;
 use thiserror::Error;
 

@@ -3,7 +3,8 @@
 //! It travels in manifests and in a donor's offer of a cut. A record would be erased by a flush, and could arrive in a
 //! hand-off after the records that depend on it. The commands that change it conflict with all others.
 
-use super::{Action, CommandError, EndedSplits, Notifications, ShardState};
+use super::notification::Notifications;
+use super::shard_state::{EndedSplits, ShardState};
 use crate::version::{AtomicVersion, ClusterVersion};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -42,33 +43,9 @@ impl Settings {
         }
     }
 
-    /// Returns the settings after an action.
-    ///
-    /// # Errors
-    /// The action is a step of a split that these settings do not allow.
-    pub fn after(self, action: &Action) -> Result<Settings, CommandError> {
-        Ok(match *action {
-            Action::Finalize(version) => Settings { version: self.version.max(version), ..self },
-            Action::SetNotifications(notifications) => Settings { notifications, ..self },
-            Action::ChangeShard(change) => {
-                let (shard_state, ended_splits) = change.apply(self.shard_state, self.ended_splits)?;
-                Settings { shard_state, ended_splits, ..self }
-            }
-            _ => self,
-        })
-    }
-
     /// Returns the part that evaluation depends on.
     pub fn for_evaluation(self) -> EvaluationSettings {
         EvaluationSettings { version: self.version, notifications: self.notifications }
-    }
-}
-
-impl Action {
-    /// Returns whether the action is on the [`Settings`] instead of records.
-    #[inline]
-    pub fn is_on_settings(&self) -> bool {
-        matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_))
     }
 }
 

@@ -12,10 +12,9 @@
 //! same id, and that state is final. At most one cluster therefore serves a slot (P1).
 //!
 //! Each transition is an ordered [`ShardChange`], which conflicts with all other commands. While a cluster is not
-//! active, the store refuses [data requests](Command::is_data_request) before it evaluates them.
+//! active, the store refuses [data requests](super::Command::is_data_request) before it evaluates them.
 
-use super::{Action, Command, CommandError, Context, DeliveryCommand, Guard, KeyspaceCommand, Reply};
-use crate::key::Space;
+use super::reply::CommandError;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::ParseIntError;
@@ -171,30 +170,6 @@ impl ShardChange {
             _ => return Ok((after, ended)),
         };
         Err(CommandError::Other(format!("the cluster is {state}, and nothing has changed: {obstacle}").into()))
-    }
-}
-
-impl Command {
-    /// Returns whether the command reads or writes for a client. The others change the settings, remove what no client
-    /// can see any more, settle deliveries, or only check the guard of a script round.
-    pub fn is_data_request(&self) -> bool {
-        match &self.action {
-            Action::Transaction(transaction) => !transaction.commands.is_empty() || transaction.guard.is_none(),
-            Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => false,
-            Action::Delivery(DeliveryCommand::Return { .. }) => false,
-            action => !action.is_on_settings() && self.database != Space::DELIVERIES,
-        }
-    }
-
-    /// Returns the reply of a cluster that is not active, unless it executes the command. A failed guard comes first,
-    /// because all transactions of a round must have the same fate (L2).
-    #[cold]
-    pub(crate) fn refusal_while_inactive(&self, context: Context) -> Option<Reply> {
-        let guard = if let Action::Apply(apply) = &self.action { Some(apply.guard) } else { self.guard() };
-        if guard.is_some_and(|guard| guard != Guard::of(context)) {
-            return Some(Reply::Aborted);
-        }
-        self.is_data_request().then_some(Reply::Failed(CommandError::Inactive))
     }
 }
 

@@ -93,3 +93,68 @@ const _: () = {
     assert!(MAX_WRITTEN_LEN + MAX_EFFECTS * CHANGE_OVERHEAD <= MAX_DRAFT_MEMORY, "any transaction fits in a draft");
     assert!(MAX_KEY_LEN <= u16::MAX as usize, "the length of a key takes two bytes");
 };
+
+/// The way out for a transaction or script whose flush of a database exceeds a limit.
+pub const FLUSH_ADVICE: &str = "outside of transactions and scripts, FLUSHDB has no limit";
+
+/// A resource of which a command or transaction may use only so much.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    /// See [`MAX_WORK`].
+    Work,
+    /// See [`MAX_REPLY_LEN`].
+    ReplyBytes,
+    /// See [`MAX_WRITTEN_LEN`].
+    WrittenBytes,
+    /// See [`MAX_EFFECTS`].
+    Effects,
+    /// Keys that range deletions remove; see [`MAX_RANGE_LIMIT`].
+    RangeDeletions,
+    /// The work on the trees of chunked strings. It is separate, so that they can do all that plain strings can.
+    ChunkWork,
+}
+
+impl Limit {
+    pub(super) const ALL: [Limit; 6] =
+        [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::RangeDeletions, Limit::ChunkWork];
+
+    /// Returns the limit's value. It always allows for one value of `max_value_len` bytes.
+    #[inline]
+    pub fn max(self, max_value_len: usize) -> u64 {
+        match self {
+            Limit::Work => MAX_WORK,
+            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_KEY_LEN) as u64,
+            Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
+            Limit::Effects => MAX_EFFECTS as u64,
+            Limit::RangeDeletions => MAX_RANGE_LIMIT.into(),
+            // Loading, replacing and saving a byte take less than three units.
+            Limit::ChunkWork => MAX_WORK + 3 * max_value_len as u64,
+        }
+    }
+
+    /// Returns the error text for exceeding `max`.
+    pub(super) fn message(self, max: u64) -> String {
+        match self {
+            Limit::Work | Limit::ChunkWork => format!(
+                "the command or transaction needs more than {max} units of work, so it had no effect; use shorter \
+                 values or ranges, or fewer keys, elements or commands at a time; to shrink a collection, repeat a \
+                 trim, pop, LMOVE or XACK of a few elements, or DEL its key"
+            ),
+            Limit::ReplyBytes => {
+                format!("the reply would have more than {max} bytes; ask for fewer keys or elements at a time")
+            }
+            Limit::WrittenBytes => format!(
+                "the command or transaction would write more than {max} bytes, so it had no effect; split it, and \
+                 note that commands such as APPEND, EXPIRE and COPY may each rewrite the whole value"
+            ),
+            Limit::Effects => format!(
+                "the command or transaction would change more than {max} keys, so it had no effect; change fewer \
+                 at a time; {FLUSH_ADVICE}"
+            ),
+            Limit::RangeDeletions => format!(
+                "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys \
+                 are deleted"
+            ),
+        }
+    }
+}

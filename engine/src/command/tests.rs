@@ -20,10 +20,21 @@ mod transaction;
 mod types;
 mod ways_out;
 
-use crate::command::{Command, CommandError, Context, Expiry, Limit, Put, PutMode, Reply, StringCommand, Transaction};
+use crate::command::{
+    Command, CommandError, Context, Cost, Expiry, Growth, Limit, Put, PutMode, Reply, Size, Sizes, StringCommand,
+    Transaction,
+};
+use crate::key::Key;
 use crate::position::Revision;
+use crate::testing::plan;
 use crate::testing::state::MapState;
 use bytes::Bytes;
+
+/// Returns the cost of a command on keys of these sizes.
+fn cost(command: &Command, size_of: impl Fn(Key<'_>) -> Size) -> Cost {
+    let look_up = |key: Key<'_>| (size_of(key), Growth::default());
+    plan(command).cost(&Sizes { max_value_len: 4 << 20, look_up: &look_up, small_writes_len: 0 }).0
+}
 
 /// A state and a current time. Each command executes with the next revision.
 struct Session {

@@ -5,9 +5,10 @@ mod scripts;
 mod tests;
 
 use super::Engine;
+use crate::command::FLUSH_ADVICE;
 use crate::command::{
-    Command, CommandError, Context, Flush, Footprint, Guard, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, MAX_WORK, Reply,
-    Stepwise, WriteKind,
+    Command, CommandError, Context, Flush, Footprint, Guard, Limit, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, MAX_WORK,
+    Plan, Reply, Stepwise, WriteKind,
 };
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::error::Fault;
@@ -15,7 +16,7 @@ use crate::store::view_of;
 use std::sync::{Arc, Weak};
 use thiserror::Error;
 
-/// An upper bound on the bytes that a transaction adds to the [sizes](Command::size) of its commands.
+/// An upper bound on the bytes that a transaction adds to the [sizes](Plan::size) of its commands.
 const TRANSACTION_OVERHEAD: usize = 64;
 
 /// Why the open transaction of a [`Draft`] must not be closed. If it has writes, the draft is then unusable.
@@ -27,6 +28,18 @@ pub enum DraftError {
     /// The state cannot be read. This proves corruption only if nothing has executed since the draft began.
     #[error(transparent)]
     Fault(#[from] Fault),
+}
+
+impl DraftError {
+    /// Says how to empty a large database, if a `FLUSHDB` has exceeded the limit.
+    fn with_advice_for(self, plan: &Plan) -> DraftError {
+        match (self, plan.command().flush()) {
+            (DraftError::OverLimit(text), Some(Flush::Database(_))) => {
+                DraftError::OverLimit(format!("{text}; {FLUSH_ADVICE}"))
+            }
+            (error, _) => error,
+        }
+    }
 }
 
 impl From<OutOfMemory> for DraftError {
@@ -41,6 +54,8 @@ impl From<OutOfMemory> for DraftError {
 /// its replies are meaningless, and its guards fail.
 pub struct Draft {
     engine: Weak<Engine>,
+    /// The seed of the keys' hashes.
+    seed: u64,
     steps: Stepwise,
     max_size: usize,
     /// The bytes and the keys of the open transaction's commands.
@@ -52,7 +67,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Begins a draft whose first transaction has the guard `first`. One whose [size](Command::size) exceeds `max_size`
+    /// Begins a draft whose first transaction has the guard `first`. One whose [size](Plan::size) exceeds `max_size`
     /// bytes is logged as its records.
     pub fn new(engine: &Arc<Engine>, first: Guard, max_size: usize) -> Draft {
         let max_value_len = engine.format().shape.max_value_len as usize;
@@ -60,6 +75,7 @@ impl Draft {
         let steps = Stepwise::new(context);
         Draft {
             engine: Arc::downgrade(engine),
+            seed: engine.store.seed(),
             steps,
             max_size,
             size: 0,
@@ -116,34 +132,46 @@ impl Draft {
     /// # Errors
     /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
+        self.evaluate_plan(&self.plan(command.clone()))
+    }
+
+    /// Plans a command.
+    pub fn plan(&self, command: Command) -> Plan {
+        Plan::new(command, self.seed)
+    }
+
+    /// Like [`Draft::evaluate`], for a command that has been planned.
+    ///
+    /// # Errors
+    /// Those of [`Draft::evaluate`].
+    pub fn evaluate_plan(&mut self, plan: &Plan) -> Result<Reply, DraftError> {
         let engine = upgrade(&self.engine)?;
         if let Err(error) = engine.store.check_active() {
             return Ok(Reply::Failed(error));
         }
         let Context { revision, now_ms, .. } = self.context();
         let earlier_commands = self.steps.command_count();
-        let mut keys = 0;
-        let footprint = command.footprint(&mut |_, _| keys += 1);
-
-        let evaluated = match footprint {
-            Footprint::Keys => self.steps.evaluate(command, &view_of(&engine.store, command)),
+        let evaluated = match plan.footprint() {
+            Footprint::Keys => self.steps.evaluate(plan, &view_of(&engine.store, plan)),
             // Locking all segments would stop other clients' reads.
-            Footprint::Everything => self.steps.evaluate(command, &engine.store().pin(revision.instance(), now_ms)),
+            Footprint::Everything => self.steps.evaluate(plan, &engine.store().pin(revision.instance(), now_ms)),
         };
 
         let has_joined_transaction = self.steps.command_count() > earlier_commands;
         if has_joined_transaction {
-            self.size += command.size();
-            self.keys += keys;
+            self.size += plan.size();
+            self.keys += plan.key_count();
         }
         let reply = evaluated.map_err(|fault| engine.store().as_corruption(fault))?;
         if let Reply::Failed(error @ (CommandError::OverLimit { .. } | CommandError::OutOfMemory(_))) = &reply {
-            return Err(DraftError::OverLimit(error.to_string()));
+            let has_advice = matches!(error, CommandError::OverLimit { limit: Limit::Effects, .. });
+            let error = DraftError::OverLimit(error.to_string());
+            return Err(if has_advice { error } else { error.with_advice_for(plan) });
         }
         if self.exceeds_a_batch() {
             self.steps.log_records();
         }
-        self.check_memory()?;
+        self.check_memory().map_err(|error| error.with_advice_for(plan))?;
         // The caller encodes the reply, and may convert it for a script.
         memory::claim(Purpose::Request, 2 * reply.data_len())?;
         Ok(reply)
@@ -186,14 +214,14 @@ impl Draft {
     ///
     /// # Panics
     /// Panics if there are more transactions than a batch holds.
-    pub fn close(&mut self) -> Result<Option<Command>, Fault> {
+    pub fn close(&mut self) -> Result<Option<Plan>, Fault> {
         self.size = 0;
         self.keys = 0;
         self.claimed = 0;
         if !self.has_writes() {
             return Ok(None);
         }
-        self.steps.close(|key| upgrade(&self.engine)?.store.contains(key)).map(Some)
+        self.steps.close(self.seed, |key| upgrade(&self.engine)?.store.contains(key)).map(Some)
     }
 }
 

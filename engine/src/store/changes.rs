@@ -2,7 +2,8 @@
 //!
 //! It reports effects, so a write that changes nothing, such as a pop from an empty list, wakes nobody.
 
-use crate::key::KeyBuf;
+use crate::key::{KeyBuf, Space};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,8 +59,14 @@ impl ChangeFeed {
     /// Records that a key has changed. While no key is watched, this costs one load.
     #[inline]
     pub fn record(&self, key: &KeyBuf) {
-        if self.is_active.load(Ordering::Relaxed) && key.space.is_database() {
-            self.record_if_watched(key);
+        self.record_name(key.space, &key.name);
+    }
+
+    /// Like [`ChangeFeed::record`], for the parts of a key.
+    #[inline]
+    pub(super) fn record_name(&self, space: Space, name: &Bytes) {
+        if self.is_active.load(Ordering::Relaxed) && space.is_database() {
+            self.record_if_watched(&KeyBuf::new(space, name.clone()));
         }
     }
 

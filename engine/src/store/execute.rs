@@ -6,20 +6,40 @@
 use super::Store;
 use super::snapshot::{view_of, with_nodes};
 use super::view::Locked;
-use crate::command::{Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{
-    Added, CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, OpenTrees, Outcome, Prepared,
-    ReadTime, Run, RunOutput, Size, Stored, View, evaluate, evaluate_locally, read_local,
+    Access, Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work,
+};
+use crate::command::{
+    Added, CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, OpenTrees, Outcome, Plan,
+    PlannedKey, Prepared, Put, ReadTime, Run, RunOutput, Size, Stored, StringCommand, View, evaluate, evaluate_locally,
+    read_local,
 };
 use crate::error::Fault;
-use crate::key::{Key, SegmentId, Space, ValueType};
+use crate::key::{Key, KeyHash, SegmentId, Space, ValueType, record_len};
 use crate::position::{Instance, Revision};
 use crate::segment::{Content, Installed, Kind, SegmentGuard};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::sync::atomic::Ordering;
 
+/// A blind `SET` of up to this [size](Plan::size) is within all limits but that on its value.
+const SHORT_PUT_LEN: usize = 1024;
+
 impl Store {
+    /// Plans a command for this store.
+    #[inline]
+    pub fn plan(&self, command: Command) -> Plan {
+        Plan::new(command, self.seed())
+    }
+
+    /// Plans a command and [executes](Store::execute_plan) it.
+    ///
+    /// # Errors
+    /// Those of [`Store::execute_plan`].
+    pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
+        self.execute_plan(&self.plan(command.clone()), context)
+    }
+
     /// Executes a command atomically: if it returns a fault, the command had no effect, or it took effect on all keys
     /// but those whose records are corrupt.
     ///
@@ -29,7 +49,40 @@ impl Store {
     /// # Errors
     /// On a full disk, retry once space is available. After corruption or an IO error, the caller must not write to the
     /// engine again.
-    pub fn execute(&self, command: &Command, context: Context) -> Result<Reply, Fault> {
+    #[inline]
+    pub fn execute_plan(&self, plan: &Plan, context: Context) -> Result<Reply, Fault> {
+        debug_assert!(plan.keys().take(1).all(|it| it.hash == self.hash(it.key)), "the plan has another seed");
+        if let Action::String(StringCommand::Put(put)) = &plan.command().action
+            && self.try_short_put(plan, put, context)?
+        {
+            return Ok(Reply::Written(context.revision));
+        }
+        self.execute_in_general(plan, context)
+    }
+
+    /// Writes the record of a plain `SET` without an evaluation, whose only effect it would be. Returns `false`, having
+    /// done nothing, if an evaluation could have any other outcome.
+    #[inline]
+    fn try_short_put(&self, plan: &Plan, put: &Put, context: Context) -> Result<bool, Fault> {
+        let Context { revision, now_ms, max_value_len } = context;
+        let is_plain = plan.is_blind()
+            && plan.size() <= SHORT_PUT_LEN.min(max_value_len)
+            && plan.command().max_written.is_none()
+            && self.settings.is_active()
+            && !self.evaluation_settings().notifications.are_on()
+            && self.is_in_order(revision);
+        let (true, Some(PlannedKey { key, hash, .. })) = (is_plain, plan.keys().next()) else { return Ok(false) };
+        let Ok(Some(expires_at_ms)) = put.expiry.resolve(now_ms, None) else { return Ok(false) };
+        let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        guard.reserve(record_len(key.name.len(), put.value.len()))?;
+        let content = Content { value: Some(&put.value), value_type: ValueType::String, revision, expires_at_ms };
+        let result = guard.write(hash, key, &content, self.deferral_limit.get());
+        self.changes.record_name(key.space, &put.key);
+        result.map(|()| true)
+    }
+
+    fn execute_in_general(&self, plan: &Plan, context: Context) -> Result<Reply, Fault> {
+        let command = plan.command();
         if !self.settings.is_active()
             && let Some(reply) = command.refusal_while_inactive(context)
         {
@@ -46,7 +99,7 @@ impl Store {
         {
             debug_assert!(
                 !command.is_transaction()
-                    || with_nodes(self, command, |view| evaluate_with_work(command, view, context, None))?
+                    || with_nodes(self, plan, |view| evaluate_with_work(plan, view, context, None))?
                         == Some((
                             Outcome { reply: reply.clone(), effects: effects.into(), messages: messages.into() },
                             work
@@ -64,11 +117,11 @@ impl Store {
         {
             return Ok(reply);
         }
-        let result = self.evaluate_and_apply(command, context, evaluate_locally);
-        if matches!(result, Ok(Reply::Failed(CommandError::OutOfMemory(_)))) && !command.is_read_only() {
+        let result = self.evaluate_and_apply(plan, context, evaluate_locally);
+        if matches!(result, Ok(Reply::Failed(CommandError::OutOfMemory(_)))) && !plan.is_read_only() {
             // An ordered write cannot be refused (E2), but it need not run beside other large ones.
             let _turn = self.large_write.lock();
-            return self.evaluate_and_apply(command, context, evaluate_with_work);
+            return self.evaluate_and_apply(plan, context, evaluate_with_work);
         }
         result
     }
@@ -94,7 +147,7 @@ impl Store {
     /// Those of [`Store::execute`]. On a full disk, none of the commands has an effect.
     pub fn execute_run<'c, T>(
         &self,
-        commands: impl Iterator<Item = (&'c Command, Context)> + Clone,
+        commands: impl Iterator<Item = (&'c Plan, Context)> + Clone,
         measure: impl Fn(usize) -> T,
     ) -> Result<Vec<Reply>, Fault> {
         let mut rest = commands.clone();
@@ -105,10 +158,11 @@ impl Store {
         }
         let (base, mut max_len) = (view_of(self, first), usize::MAX);
         let run = 'attempt: loop {
-            let mut run = Run::new(self.resident_trees.take(first), context.revision);
-            for (command, context) in commands.clone().take(max_len).take_while(|(it, _)| it.run_key() == Some(key)) {
+            let mut run =
+                Run::new(self.resident_trees.take(first.keys().map(|it| (it.key, it.hash))), context.revision);
+            for (plan, context) in commands.clone().take(max_len).take_while(|(it, _)| it.run_key() == Some(key)) {
                 let _measurement = measure(run.len());
-                match run.add(command, &base, context) {
+                match run.add(plan, &base, context) {
                     Added::Yes => {}
                     Added::Last | Added::No => break,
                     Added::Spoiled => {
@@ -132,19 +186,19 @@ impl Store {
     #[inline]
     fn evaluate_and_apply(
         &self,
-        command: &Command,
+        plan: &Plan,
         context: Context,
-        evaluate: impl Fn(&Command, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
+        evaluate: impl Fn(&Plan, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
-        let reaches_nodes = command.reaches_nodes();
+        let reaches_nodes = plan.command().reaches_nodes();
         if !reaches_nodes {
-            match self.execute_locked(command, context, &evaluate) {
+            match self.execute_locked(plan, context, &evaluate) {
                 // It has found a chunked string.
                 Err(Fault::Missing(_)) => {}
                 result => return result,
             }
         }
-        let evaluated = self.with_trees(command, |view, trees| evaluate(command, view, context, Some(trees)))?;
+        let evaluated = self.with_trees(plan, |view, trees| evaluate(plan, view, context, Some(trees)))?;
         let ((Outcome { reply, effects, messages }, work), mut trees) =
             evaluated.expect("E1: no conflicting command runs at the same time");
         self.commit(&effects, |_| context.revision, if reaches_nodes { work } else { 0 })?;
@@ -162,13 +216,13 @@ impl Store {
     #[inline]
     fn execute_locked(
         &self,
-        command: &Command,
+        plan: &Plan,
         context: Context,
-        evaluate: impl Fn(&Command, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
+        evaluate: impl Fn(&Plan, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
-        let mut locked = self.lock_for(command)?;
-        let (mut outcome, _) = evaluate(command, &locked, context, None)?;
-        if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && command.is_blind() {
+        let mut locked = self.lock_for(plan)?;
+        let (mut outcome, _) = evaluate(plan, &locked, context, None)?;
+        if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && plan.is_blind() {
             outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
         }
         if outcome.effects.iter().any(|effect| matches!(effect, Effect::Put { key, .. } if key.space == Space::NODES)) {
@@ -178,12 +232,12 @@ impl Store {
         } else if !outcome.effects.is_empty() {
             self.apply(&mut locked, &outcome.effects, |_| context.revision)?;
         }
-        if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = command.action {
+        if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = plan.command().action {
             self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
         }
         if self.evaluation_settings().notifications.depend_on_old_records()
             && !self.is_in_order(context.revision)
-            && command.is_blind()
+            && plan.is_blind()
         {
             // Out of order, a blind write may see the wrong old record, so `expired` and `new` are unreliable.
             self.outbox.lock().record_gap(context.revision.instance());
@@ -197,11 +251,11 @@ impl Store {
     #[inline]
     fn with_trees<T>(
         &self,
-        command: &Command,
+        plan: &Plan,
         evaluate: impl Fn(&dyn View, &mut OpenTrees) -> Result<T, Fault>,
     ) -> Result<Option<(T, OpenTrees)>, Fault> {
-        with_nodes(self, command, |view| {
-            let mut trees = self.resident_trees.take(command);
+        with_nodes(self, plan, |view| {
+            let mut trees = self.resident_trees.take(plan.keys().map(|it| (it.key, it.hash)));
             Ok((evaluate(view, &mut trees)?, trees))
         })
     }
@@ -220,19 +274,22 @@ impl Store {
     }
 
     /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
-    pub fn dry_run(&self, command: &Command, context: Context) -> Result<(), Fault> {
+    pub fn dry_run(&self, plan: &Plan, context: Context) -> Result<(), Fault> {
         // The caller's context is only an estimate, which no guard would accept.
-        let context =
-            command.guard().map_or(context, |it| Context { revision: it.revision, now_ms: it.now_ms, ..context });
-        with_nodes(self, command, |view| evaluate(command, view, context)).map(drop)
+        let context = plan.command().guard().map_or(context, |it| Context {
+            revision: it.revision,
+            now_ms: it.now_ms,
+            ..context
+        });
+        with_nodes(self, plan, |view| evaluate(plan, view, context)).map(drop)
     }
 
     /// Evaluates a write on the current state without changing it, and returns the bytes of its records. Returns `None`
     /// if the state cannot be read or memory is short.
-    pub fn measure_write(&self, command: &Command, now_ms: u64) -> Option<u64> {
+    pub fn measure_write(&self, plan: &Plan, now_ms: u64) -> Option<u64> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
         let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
-        let (outcome, _) = with_nodes(self, command, |view| evaluate_locally(command, view, context, None)).ok()??;
+        let (outcome, _) = with_nodes(self, plan, |view| evaluate_locally(plan, view, context, None)).ok()??;
         let is_complete = !matches!(outcome.reply, Reply::Failed(CommandError::OutOfMemory(_)));
         is_complete.then(|| outcome.effects.iter().map(Effect::record_len).sum())
     }
@@ -247,6 +304,20 @@ impl Store {
         self.expired.load(Ordering::Relaxed)
     }
 
+    /// Plans a read-only command and [executes](Store::read_plan) it locally.
+    ///
+    /// # Errors
+    /// Those of [`Store::read_plan`].
+    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        self.read_plan(&self.plan(command.clone()), time)
+    }
+
+    /// Estimates the units of [work](crate::command::MAX_WORK) of a read on the current state.
+    #[inline]
+    pub fn read_work(&self, plan: &Plan) -> u64 {
+        plan.read_work(self.data.format.shape.max_value_len as usize, |key| self.size_of(key))
+    }
+
     /// Executes a read-only command locally, outside the replicated log. Returns `None` if only the log can answer:
     /// an expiry is [uncertain](ReadTime::doubts), or writes to a collection keep overtaking the read.
     ///
@@ -255,26 +326,25 @@ impl Store {
     ///
     /// # Panics
     /// Panics if the command writes.
-    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+    pub fn read_plan(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
         if let Err(error) = self.check_active() {
             return Ok(Some(Reply::Failed(error)));
         }
         let max_value_len = self.data.format.shape.max_value_len as usize;
-        if !command.reaches_nodes() {
-            match read_local(command, &self.lock_for(command)?, time, max_value_len, None) {
+        if !plan.command().reaches_nodes() {
+            match read_local(plan, &self.lock_for(plan)?, time, max_value_len, None) {
                 // It has found a chunked string.
                 Err(Fault::Missing(_)) => {}
                 result => return result,
             }
         }
-        let read =
-            self.with_trees(command, |view, trees| read_local(command, view, time, max_value_len, Some(trees)))?;
+        let read = self.with_trees(plan, |view, trees| read_local(plan, view, time, max_value_len, Some(trees)))?;
         let Some((reply, trees)) = read else { return Ok(None) };
         self.resident_trees.keep(trees);
         Ok(reply)
     }
 
-    /// Announces that a command of `instance` is about to execute out of order. [Blind](Command::is_blind) writes of
+    /// Announces that a command of `instance` is about to execute out of order. [Blind](Plan::is_blind) writes of
     /// earlier instances may then follow it on the same keys, and leave newer versions unchanged (Thomas' write rule).
     pub fn note_ahead(&self, instance: Instance) {
         self.ahead.fetch_max(instance.get(), Ordering::Relaxed);
@@ -286,7 +356,21 @@ impl Store {
     /// Fails on corruption or an IO error.
     #[inline]
     pub fn read<T>(&self, key: Key<'_>, now_ms: u64, f: impl FnOnce(Option<Stored<'_>>) -> T) -> Result<T, Fault> {
-        let hash = self.hash(key);
+        self.read_hashed(key, self.hash(key), now_ms, f)
+    }
+
+    /// Like [`Store::read`], for a key whose hash is known.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    #[inline]
+    pub fn read_hashed<T>(
+        &self,
+        key: Key<'_>,
+        hash: KeyHash,
+        now_ms: u64,
+        f: impl FnOnce(Option<Stored<'_>>) -> T,
+    ) -> Result<T, Fault> {
         let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
         let stored = guard.stored(hash, key)?;
         let visible = stored.filter(|stored| stored.is_visible_at(now_ms));
@@ -337,25 +421,19 @@ impl Store {
         guard.revision(hash, key).ok()?
     }
 
-    pub(super) fn lock_for(&self, command: &Command) -> Result<Locked<'_>, Fault> {
-        let mut needed: SmallVec<[SegmentId; 4]> = SmallVec::new();
-        let mut last = None;
-        let footprint = command.footprint(&mut |key, _| {
-            let hash = self.hash(key);
-            last = Some(hash);
-            needed.push(hash.segment(self.place.segments));
-        });
-        match (footprint, needed.as_slice(), last) {
-            (Footprint::Everything, ..) => self.lock_all(command),
-            (Footprint::Keys, &[id], Some(hash)) => {
-                let guard = self.lock_segment(id.index())?;
+    pub(super) fn lock_for(&self, plan: &Plan) -> Result<Locked<'_>, Fault> {
+        let segment_of = |(hash, _): (KeyHash, Access)| hash.segment(self.place.segments);
+        match (plan.footprint(), plan.key_count(), plan.hashes().next()) {
+            (Footprint::Everything, ..) => self.lock_all(plan),
+            (Footprint::Keys, 1, Some(only @ (hash, _))) => {
+                let guard = self.lock_segment(segment_of(only).index())?;
                 // Prefetch the index slot, so that it loads while evaluation starts.
                 if let Some(slot) = guard.installed().slot_of(hash) {
                     slot.ask();
                 }
                 Ok(self.locked(SmallVec::from_buf([guard])))
             }
-            (Footprint::Keys, ..) => self.lock_each(&mut needed),
+            (Footprint::Keys, ..) => self.lock_each(&mut plan.hashes().map(segment_of).collect::<SmallVec<[_; 4]>>()),
         }
     }
 
@@ -383,8 +461,8 @@ impl Store {
         Ok(self.locked(guards))
     }
 
-    pub(super) fn lock_all(&self, command: &Command) -> Result<Locked<'_>, Fault> {
-        let (mut guards, needs_key_order) = (SmallVec::new(), self.needs_key_order(command));
+    pub(super) fn lock_all(&self, plan: &Plan) -> Result<Locked<'_>, Fault> {
+        let (mut guards, needs_key_order) = (SmallVec::new(), self.needs_key_order(plan.command()));
         for index in 0..self.segments.len() {
             let mut guard = self.lock_segment(index)?;
             // W3: a walk or a scan reads heads from the file.
@@ -405,7 +483,7 @@ impl Store {
     /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index
     /// image.
     fn needs_key_order(&self, command: &Command) -> bool {
-        command.descriptions().any(|description| match description.keys {
+        command.parts().iter().filter_map(Command::unnamed_keys).any(|keys| match keys {
             Keys::Range(_) => true,
             // The counts are stable, because nothing runs beside a write to all keys.
             Keys::Database => {

@@ -7,7 +7,7 @@
 //! is larger than memory, the disk reads for those records overlap in the same way.
 
 use super::Store;
-use crate::command::{Access, Command};
+use crate::command::{Access, Plan};
 use crate::env::map::{Needed, ask_for};
 use crate::key::KeyHash;
 use smallvec::SmallVec;
@@ -21,15 +21,8 @@ impl Store {
     ///
     /// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, and all keys after
     /// the first 32.
-    pub fn prefetch<'c>(&self, commands: impl Iterator<Item = &'c Command>) {
-        let mut keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = SmallVec::new();
-        for command in commands {
-            command.footprint(&mut |key, access| {
-                if keys.len() < MAX_KEYS {
-                    keys.push((self.hash(key), access));
-                }
-            });
-        }
+    pub fn prefetch<'p>(&self, plans: impl Iterator<Item = &'p Plan>) {
+        let keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = plans.flat_map(Plan::hashes).take(MAX_KEYS).collect();
         self.prefetch_keys(&keys);
     }
 
@@ -68,6 +61,10 @@ mod tests {
         let open = || Engine::open(environment.clone(), Path::new("/data"), options).unwrap();
         let puts: Vec<Command> =
             (0..100).map(|number| Put::new(PutMode::Upsert, format!("k{number}"), "v")).map(Command::from).collect();
+        let prefetch = |engine: &Engine| {
+            let plans: Vec<_> = puts.iter().map(|put| engine.store().plan(put.clone())).collect();
+            engine.store().prefetch(plans.iter());
+        };
         let last = Instance::new(1).unwrap();
         {
             let (engine, opened) = open();
@@ -75,15 +72,15 @@ mod tests {
                 let revision = last.revision(index as u16);
                 engine.store().execute(put, Context { revision, now_ms: 1, max_value_len: 100 }).unwrap();
             }
-            engine.store().prefetch(puts.iter());
+            prefetch(&engine);
             let cut = engine.checkpoints().cut(last, 1, opened.writer.end(), Vec::new(), Vec::new()).unwrap();
             engine.checkpoint(&cut, true).unwrap();
         }
         let (engine, _) = open();
-        engine.store().prefetch(puts.iter());
+        prefetch(&engine);
         assert_eq!(engine.store().installed_count(), 0);
         // This would deadlock if prefetching waited for a lock.
         let _held: Vec<_> = (0..4).map(|index| engine.store().lock_segment(index).unwrap()).collect();
-        engine.store().prefetch(puts.iter());
+        prefetch(&engine);
     }
 }

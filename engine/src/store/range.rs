@@ -2,7 +2,7 @@
 
 use super::Store;
 use super::view;
-use crate::command::{Command, EvaluationSettings, Order, Range, Reply};
+use crate::command::{Command, EvaluationSettings, Order, Plan, Range, Reply};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_large, read_local};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
@@ -182,7 +182,8 @@ impl PinnedCut {
             now_ms: self.now_ms,
             max_value_len: self.store.data.format.shape.max_value_len as usize,
         };
-        let outcome = evaluate(command, self, context).map_err(|fault| self.classify(fault))?;
+        let outcome =
+            evaluate(&self.store.plan(command.clone()), self, context).map_err(|fault| self.classify(fault))?;
         assert!(outcome.effects.is_empty(), "a pinned cut is read-only");
         Ok(outcome.reply)
     }
@@ -196,8 +197,14 @@ impl PinnedCut {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_local(command, self, time, self.store.data.format.shape.max_value_len as usize, None)
-            .map_err(|fault| self.classify(fault))
+        read_local(
+            &self.store.plan(command.clone()),
+            self,
+            time,
+            self.store.data.format.shape.max_value_len as usize,
+            None,
+        )
+        .map_err(|fault| self.classify(fault))
     }
 
     /// Like [`PinnedCut::read_local`], but the reply may have as many bytes as the
@@ -209,8 +216,8 @@ impl PinnedCut {
     ///
     /// # Panics
     /// Panics if the command writes.
-    pub fn read_large(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_large(command, self, time, self.store.data.format.shape.max_value_len as usize)
+    pub fn read_large(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        read_large(plan, self, time, self.store.data.format.shape.max_value_len as usize)
             .map_err(|fault| self.classify(fault))
     }
 

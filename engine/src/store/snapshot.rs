@@ -10,9 +10,9 @@
 //!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
-use crate::command::{Command, EvaluationSettings, Footprint, Order, Range, Stored, View, Walk};
+use crate::command::{EvaluationSettings, Footprint, Order, Plan, Range, Stored, View, Walk};
 use crate::error::Fault;
-use crate::key::{Key, Space, ValueType};
+use crate::key::{Key, KeyHash, Space, ValueType};
 use crate::position::Revision;
 use crate::segment::{Pointer, SegmentFile};
 use smallvec::SmallVec;
@@ -37,7 +37,7 @@ enum Source {
 
 struct Snapshot<'a> {
     store: &'a Store,
-    command: &'a Command,
+    plan: &'a Plan,
     /// In key order.
     records: OnceCell<SmallVec<[Held<'a>; 1]>>,
 }
@@ -49,15 +49,15 @@ struct Snapshot<'a> {
 /// [`Fault::Missing`] during a hand-off. At any other time, a missing node is corruption.
 pub(super) fn with_nodes<T>(
     store: &Store,
-    command: &Command,
+    plan: &Plan,
     evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
 ) -> Result<Option<T>, Fault> {
     let mut attempts = 0;
-    while command.footprint(&mut |_, _| ()) == Footprint::Keys {
+    while plan.footprint() == Footprint::Keys {
         if attempts == MAX_ATTEMPTS {
             return Ok(None);
         }
-        let snapshot = Snapshot::new(store, command);
+        let snapshot = Snapshot::new(store, plan);
         snapshot.records()?;
         match evaluate(&snapshot) {
             Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
@@ -66,19 +66,19 @@ pub(super) fn with_nodes<T>(
             result => return result.map(Some),
         }
     }
-    let locked = store.lock_all(command)?;
+    let locked = store.lock_all(plan)?;
     evaluate(&locked).map(Some).map_err(|fault| if store.is_adopting() { fault } else { store.as_corruption(fault) })
 }
 
 /// Returns a view of a command's keys and their nodes, which looks nothing up until it is used. It is consistent only
 /// while nothing writes to those keys.
-pub(crate) fn view_of<'a>(store: &'a Store, command: &'a Command) -> impl View + 'a {
-    Snapshot::new(store, command)
+pub(crate) fn view_of<'a>(store: &'a Store, plan: &'a Plan) -> impl View + 'a {
+    Snapshot::new(store, plan)
 }
 
 impl<'a> Snapshot<'a> {
-    fn new(store: &'a Store, command: &'a Command) -> Snapshot<'a> {
-        Snapshot { store, command, records: OnceCell::new() }
+    fn new(store: &'a Store, plan: &'a Plan) -> Snapshot<'a> {
+        Snapshot { store, plan, records: OnceCell::new() }
     }
 
     /// Returns the records of the footprint as they were at the first call.
@@ -86,14 +86,13 @@ impl<'a> Snapshot<'a> {
         if let Some(records) = self.records.get() {
             return Ok(records);
         }
-        let Snapshot { store, command, .. } = *self;
-        let locked = store.lock_for(command)?;
-        let (mut keys, mut records) = (SmallVec::<[Key<'a>; 2]>::new(), SmallVec::new());
-        command.footprint(&mut |key, _| keys.push(key));
+        let Snapshot { store, plan, .. } = *self;
+        let locked = store.lock_for(plan)?;
+        let mut keys: SmallVec<[(Key<'a>, KeyHash); 2]> = plan.keys().map(|it| (it.key, it.hash)).collect();
+        let mut records = SmallVec::new();
         keys.sort_unstable();
         keys.dedup();
-        for key in keys {
-            let hash = store.hash(key);
+        for (key, hash) in keys {
             let (guard, installed) = (locked.guard(hash), locked.guard(hash).installed());
             if let Some(Stored { value_type, value, revision, expires_at_ms }) = guard.deferred(hash, key) {
                 let source = Source::Deferred { value_type, value: value.into(), expires_at_ms };

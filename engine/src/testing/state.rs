@@ -82,7 +82,7 @@ impl MapState {
         if let Some(reply) = self.refusal(command, context) {
             return Outcome { reply, effects: Effects::new(), messages: Vec::new() };
         }
-        match evaluate(command, self, context) {
+        match evaluate(&super::plan(command), self, context) {
             Ok(outcome) => outcome,
             Err(fault) => unreachable!("a map has no faults: {fault}"),
         }
@@ -114,7 +114,8 @@ impl MapState {
         if let Some(reply) = self.refusal(command, context) {
             return (reply, 0);
         }
-        let (outcome, work) = evaluate_with_work(command, self, context, None).expect("a map has no faults");
+        let (outcome, work) =
+            evaluate_with_work(&super::plan(command), self, context, None).expect("a map has no faults");
         self.commit(command, outcome.effects, context);
         (outcome.reply, work)
     }

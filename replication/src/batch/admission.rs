@@ -1,7 +1,8 @@
 //! Admission: a write is ordered only if the cluster has the disk space and the memory to execute it.
 //!
 //! ```text
-//! write --estimate fits this replica's share--> reservation --> log --> executed: the reservation ends
+//! small write --fits the credit of its batch--------.
+//! write --bound or estimate fits this replica's share--> reservation --> log --> executed: the reservation ends
 //!    '--it may not--> draft at the leader --exact size fits--^
 //! ```
 //!
@@ -12,10 +13,12 @@
 //! `docs/decisions/0031-admission.md`.
 
 mod members;
+mod small_writes;
 #[cfg(test)]
 mod tests;
 
 pub use members::{Presence, Resources};
+pub use small_writes::{SmallWrite, SmallWrites};
 
 use super::{BatchOutcome, Refusal};
 use crate::paxos::ReplicaId;
@@ -23,7 +26,8 @@ use members::{Members, Outlook, Sample};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
 use skink_engine::command::{
-    Command, CommandError, DEFAULT_MAX_VALUE_LEN, Demand, Excess, Growth, MAX_WRITTEN_LEN, Reply, Size, WriteKind,
+    CommandError, Cost, DEFAULT_MAX_VALUE_LEN, Demand, Excess, Growth, KeyGrowth, MAX_WRITTEN_LEN, Plan, Reply, Size,
+    Sizes, WriteKind,
 };
 use skink_engine::engine::{Engine, Headroom};
 use skink_engine::env::memory::{MemoryBudget, SMALL_BUFFER};
@@ -31,20 +35,19 @@ use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long a measurement of the local disk stays valid.
 const MEASUREMENT_LIFETIME: Duration = Duration::from_millis(20);
-/// A write is small if it takes at most one part in this many of the disk's reserve. It is admitted while there is any
-/// headroom at all.
-const SMALL_PART: u64 = 32;
-/// The headroom is divided into this many shares for each member. Large writes wait once one share is in flight, which
-/// makes at most two. Small writes wait at `SMALL_WRITE_SHARES`. The last share is for errors of the estimates.
+/// A write that takes at most one part in this many of the disk's reserve is admitted while there is any headroom at
+/// all.
+const GRANULE_PART: u64 = 32;
+/// The headroom is divided into this many shares for each member. Writes wait once one share is in flight, which makes
+/// at most two. Those within a granule wait at `GRANULE_SHARES`. The last share is for errors of the estimates.
 const SHARES_PER_MEMBER: u64 = 4;
-const SMALL_WRITE_SHARES: u64 = 3;
+const GRANULE_SHARES: u64 = 3;
 /// The commands of a batch may together rewrite one part in this many of the headroom beyond their estimates.
 const SLACK_PART: u64 = 4;
 /// A copy reserves one part in this many of a share beyond its estimate.
@@ -56,9 +59,6 @@ const RECLAIM_TIME: Duration = Duration::from_secs(10);
 /// For how long a leader with a small disk tries to pass on the lead, and after how long it may try again.
 const YIELD_TIME: Duration = Duration::from_secs(3);
 const YIELD_PERIOD: Duration = Duration::from_secs(10);
-
-/// How writes grow keys, by the keys' hashes.
-pub type KeyGrowth = Vec<(KeyHash, Growth)>;
 
 /// Where the figures of a [`Demand`] come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,8 +90,8 @@ struct Grant {
 /// The admission control of one replica.
 pub struct Admission {
     engine: Arc<Engine>,
-    /// The most bytes of disk space in a small write.
-    small_write: u64,
+    /// The bytes of disk space up to which a write needs only some headroom.
+    granule: u64,
     /// The most bytes by which a part of a write may exceed its estimate: a field and a value of the maximum length.
     max_slack: u64,
     state: Mutex<State>,
@@ -116,6 +116,8 @@ struct State {
     /// The sums of the reservations, in bytes.
     disk_in_flight: u64,
     memory_in_flight: u64,
+    /// The total size of the small writes among them.
+    small_writes_len: u64,
     /// For each key that writes in flight grow, their number and their growth.
     growth: FxHashMap<KeyHash, (usize, Growth)>,
     /// The disk space of the reservations that have ended since `own` was measured.
@@ -134,6 +136,7 @@ pub struct Reservation {
     disk: u64,
     memory: u64,
     growth: KeyGrowth,
+    small_writes_len: u64,
     /// The most bytes of records that the writes may produce.
     max_written: u64,
     excess: Excess,
@@ -155,6 +158,7 @@ impl Admission {
             is_up_to_date: false,
             disk_in_flight: 0,
             memory_in_flight: 0,
+            small_writes_len: 0,
             growth: FxHashMap::default(),
             released_since_own: 0,
             report: None,
@@ -163,7 +167,7 @@ impl Admission {
             yielding_since: None,
         };
         Arc::new(Admission {
-            small_write: engine.disk_space().disk_space_reserve() / SMALL_PART,
+            granule: engine.disk_space().disk_space_reserve() / GRANULE_PART,
             max_slack: 2 * u64::from(engine.format().shape.max_value_len).max(DEFAULT_MAX_VALUE_LEN as u64),
             engine,
             state: Mutex::new(state),
@@ -174,9 +178,10 @@ impl Admission {
 
     // ---- writes ----
 
-    /// Estimates a write of this [size](Command::size), after the writes in flight.
-    #[inline]
-    pub fn estimate(&self, command: &Command, size: usize) -> (Demand, KeyGrowth) {
+    /// Estimates a command's cost after the writes in flight. The caller has admitted small writes of `unbatched_len`
+    /// bytes that are not in a batch yet.
+    pub fn estimate(&self, plan: &Plan, unbatched_len: u64) -> (Cost, KeyGrowth) {
+        let small_writes_len = unbatched_len + self.state.lock().small_writes_len;
         let look_up = |key: Key<'_>| {
             // In this order, a write that is executed in between counts twice rather than not at all.
             let state = self.state.lock();
@@ -186,12 +191,16 @@ impl Admission {
             let size = self.engine.store().size_of(key);
             (Size { unseen_len: unseen_len.clamp(size.unseen_len, MAX_WRITTEN_LEN as u64), ..size }, growth)
         };
-        let mut grown = KeyGrowth::new();
         let max_value_len = self.engine.format().shape.max_value_len as usize;
-        let demand = command.demand(size, max_value_len, &look_up, &mut |key, growth| {
-            grown.push((self.engine.store().hash(key), growth))
-        });
-        (demand, grown)
+        plan.cost(&Sizes { max_value_len, look_up: &look_up, small_writes_len })
+    }
+
+    /// Replaces the estimate for a write that cannot be drafted by what it would write at the time `now_ms`, if this
+    /// replica can tell.
+    #[cold]
+    pub fn measure_write(&self, plan: &Plan, estimate: Demand, now_ms: u64) -> Demand {
+        let bytes = self.engine.store().measure_write(plan, now_ms).map(|records_len| plan.size() as u64 + records_len);
+        bytes.map_or(estimate, |bytes| Demand { disk: bytes, memory: bytes, worst_case: 0, ..estimate })
     }
 
     /// Admits a write that will be ordered as it is.
@@ -223,7 +232,7 @@ impl Admission {
         let state = self.current(0);
         let has_space = state.outlook.measured.get(kind) > 0
             && (state.check_own_disk(kind).is_ok() || state.outlook.is_own_disk_small);
-        has_space || state.is_reclaiming(kind, self.small_write)
+        has_space || state.is_reclaiming(kind, self.granule)
     }
 
     /// Returns whether a write that only carries one value of the maximum length might be refused.
@@ -245,8 +254,8 @@ impl Admission {
         if is_refused_here || headroom == 0 || basis == Basis::Measured && !self.fits(disk, headroom) {
             return Err(self.deny(state, kind, disk, headroom));
         }
-        let available = state.settled(kind).saturating_sub(state.outlook.admitted);
-        let share = (available / (SHARES_PER_MEMBER * state.members.count() as u64)).max(self.small_write);
+        let (available, share) = state.share(kind);
+        let share = share.max(self.granule);
         let budget = state.smallest_memory;
         let slack = match excess {
             Excess::None | Excess::Copy => 0,
@@ -267,8 +276,8 @@ impl Admission {
             }
             Basis::Estimated | Basis::Measured => {}
         }
-        let has_disk = if disk <= self.small_write {
-            available > 0 && state.disk_in_flight < SMALL_WRITE_SHARES * share
+        let has_disk = if disk <= self.granule {
+            available > 0 && state.disk_in_flight < GRANULE_SHARES * share
         } else {
             state.disk_in_flight < share && state.disk_in_flight + disk <= available
         };
@@ -298,7 +307,7 @@ impl Admission {
         }
         let is_refused_here = state.refusals[kind as usize].is_some();
         // Writes that lead to free space are not refused for the sake of others in flight.
-        let may_wait = disk <= self.small_write || kind != WriteKind::Add;
+        let may_wait = disk <= self.granule || kind != WriteKind::Add;
         if !is_refused_here && self.fits(disk, available) {
             Ok(self.add(state, disk, 0, KeyGrowth::new()))
         } else if !is_refused_here && may_wait && self.fits(disk, own.min(measured)) {
@@ -309,7 +318,7 @@ impl Admission {
     }
 
     fn fits(&self, disk: u64, headroom: u64) -> bool {
-        headroom > 0 && disk <= headroom.max(self.small_write)
+        headroom > 0 && disk <= headroom.max(self.granule)
     }
 
     /// Decides on a write that lacks space, and makes all replicas reclaim some.
@@ -340,7 +349,7 @@ impl Admission {
             *count += 1;
             *total = total.and(*added);
         }
-        if disk > self.small_write {
+        if disk > self.granule {
             self.publish_demand(state);
             self.is_report_due.store(true, Ordering::Release);
         }
@@ -349,6 +358,7 @@ impl Admission {
             disk,
             memory,
             growth,
+            small_writes_len: 0,
             max_written: disk,
             excess: Excess::None,
             slack: 0,
@@ -366,8 +376,9 @@ impl Admission {
     fn current(&self, disk: u64) -> MutexGuard<'_, State> {
         let now = self.now();
         let mut state = self.state.lock();
-        let is_significant = state.released_since_own.saturating_add(disk) > state.settled(WriteKind::Add) / SMALL_PART;
-        if now >= state.stale_at || is_significant && state.released_since_own.max(disk) > self.small_write {
+        let is_significant =
+            state.released_since_own.saturating_add(disk) > state.settled(WriteKind::Add) / GRANULE_PART;
+        if now >= state.stale_at || is_significant && state.released_since_own.max(disk) > self.granule {
             self.measure(&mut state, now);
         }
         state
@@ -507,6 +518,13 @@ impl State {
             && (self.can_reclaim && self.own.get(kind) < disk || self.members.is_any_reclaiming(kind, disk))
     }
 
+    /// Returns the bytes that the peers' writes in flight leave for a kind of write, and this replica's share of them.
+    #[inline]
+    fn share(&self, kind: WriteKind) -> (u64, u64) {
+        let available = self.settled(kind).saturating_sub(self.outlook.admitted);
+        (available, available / (SHARES_PER_MEMBER * self.members.count() as u64))
+    }
+
     /// Returns the cluster's headroom once its members have executed all that this replica has.
     #[inline]
     fn settled(&self, kind: WriteKind) -> u64 {
@@ -518,12 +536,11 @@ impl Reservation {
     /// Limits a write to its reservation and its part of the slack, for a batch of at most `batch_len` commands. Then
     /// adds the reservation to that of the batch.
     #[inline]
-    pub fn add_to_batch(mut self, command: &mut Command, batch_len: usize, batch: &mut Option<Reservation>) {
+    pub fn add_to_batch(mut self, plan: &mut Plan, batch_len: usize, batch: &mut Option<Reservation>) {
         if self.excess != Excess::None {
-            let max_slack = self.admission.max_slack * command.parts().len() as u64;
+            let max_slack = self.admission.max_slack * plan.command().parts().len() as u64;
             self.max_written += (self.slack / batch_len as u64).min(max_slack);
-            // No command can write 4 GiB.
-            command.max_written = u32::try_from(self.max_written).ok().and_then(NonZeroU32::new);
+            plan.limit_written(self.max_written);
         }
         self.add_to(batch);
     }
@@ -534,6 +551,7 @@ impl Reservation {
         let Some(total) = total else { return *total = Some(self) };
         total.disk += std::mem::take(&mut self.disk);
         total.memory += self.memory;
+        total.small_writes_len += self.small_writes_len;
         total.max_written += self.max_written;
         total.excess = total.excess.max(self.excess);
         if !self.growth.is_empty() {
@@ -565,6 +583,7 @@ impl Reservation {
         let mut state = self.admission.state.lock();
         state.disk_in_flight -= self.disk;
         state.memory_in_flight -= self.memory;
+        state.small_writes_len -= self.small_writes_len;
         state.released_since_own += self.disk;
         for (key, released) in &self.growth {
             let Entry::Occupied(mut entry) = state.growth.entry(*key) else { unreachable!("the growth was added") };

@@ -10,8 +10,8 @@ use crate::types::header::Content;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::family::database::FLUSH_ADVICE;
-use skink_engine::command::{Action, Command, Flush, Guard, ScriptId};
+use skink_engine::command::FLUSH_ADVICE;
+use skink_engine::command::{Action, Flush, Guard, Plan, ScriptId};
 use skink_engine::engine::{Draft, Engine};
 use skink_engine::env::Clock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,7 +71,7 @@ pub(crate) struct Completed {
 
 /// The writes of one call, ready for the round's batch.
 struct Writes {
-    transaction: Command,
+    transaction: Plan,
     /// The bytes that they take of the batch's capacity.
     batch_len: usize,
     /// The whole batch, if they are large.
@@ -98,7 +98,7 @@ pub(crate) struct Results {
     /// The script that the current call is running.
     pub(crate) script: Option<ScriptId>,
     pub(crate) calls: Vec<Completed>,
-    pub(crate) transactions: Vec<Command>,
+    pub(crate) transactions: Vec<Plan>,
     /// Their header content and payload, if the last is large. Encoding it would stall the replica's thread.
     pub(crate) encoded: Option<(Content, Bytes)>,
     /// Their disk space.
@@ -280,13 +280,19 @@ impl Round {
         let (records_len, kind) = (self.draft.records_len(), self.draft.write_kind());
         let failed = |fault| Denial::Refused(Refusal::Unavailable(format!("{fault}; the request was not executed")));
         let Some(transaction) = self.draft.close().map_err(failed)? else { return Ok(None) };
-        let (batch_len, encoded) = if let Action::Apply(_) = transaction.action {
-            let earlier = self.results.lock().transactions.clone();
-            let encoded = encode_large(&Vec::from_iter(earlier.iter().chain([&transaction])), self.max_len);
-            (0, Some(encoded.ok_or_else(|| Denial::Refused(changes_too_long(self.max_len, transaction.flush())))?))
-        } else {
-            (transaction.size(), None)
-        };
+        let (batch_len, encoded) =
+            if let Action::Apply(_) = transaction.command().action {
+                let earlier = self.results.lock().transactions.clone();
+                let encoded = encode_large(&Vec::from_iter(earlier.iter().chain([&transaction])), self.max_len);
+                (
+                    0,
+                    Some(encoded.ok_or_else(|| {
+                        Denial::Refused(changes_too_long(self.max_len, transaction.command().flush()))
+                    })?),
+                )
+            } else {
+                (transaction.size(), None)
+            };
         let wal_len = encoded.as_ref().map_or(batch_len, |(_, payload)| payload.len()) as u64;
         let reservation = self.admission.upgrade().map(|it| it.reserve_draft(wal_len, records_len, kind));
         Ok(Some(Writes { transaction, batch_len, encoded, reservation: reservation.transpose()? }))

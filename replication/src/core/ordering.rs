@@ -310,7 +310,7 @@ impl Ordering {
         reader: &mut BodyReader<'_>,
     ) -> Result<Option<Vec<LocalCommand>>, Fault> {
         let payload = payload.filter(|_| !self.payloads.is_corrupt(&header.id));
-        match self.commands_at(cx.engine.log_files(), header, payload, reader) {
+        match self.commands_at(cx, header, payload, reader) {
             Err(fault @ Fault::Corrupt { .. }) if !self.paxos.is_standalone() => {
                 self.payload_corrupt(header.id, Some(instance), fault);
                 Ok(None)
@@ -321,7 +321,7 @@ impl Ordering {
 
     fn commands_at(
         &self,
-        files: &LogFiles,
+        cx: &Context,
         header: &Header,
         payload: Option<LogPosition>,
         reader: &mut BodyReader<'_>,
@@ -335,9 +335,9 @@ impl Ordering {
             (None, None) => return Ok(None),
         };
         let corrupt = |what| match position {
-            Some(position) => skink_engine::wal::damaged(files, position, what),
+            Some(position) => skink_engine::wal::damaged(cx.engine.log_files(), position, what),
             None => Fault::InvalidPeerData(format!("invalid payload from another replica: {what}")),
         };
-        crate::batch::commands(header, &bytes, corrupt).map(Some)
+        crate::batch::commands(header, &bytes, cx.engine.store().seed(), corrupt).map(Some)
     }
 }

@@ -195,8 +195,9 @@ mod tests {
         let replica = Replica::start(environment.clone(), &root, ReplicaOptions::default()).unwrap();
         let mut encoder = BatchEncoder::default();
         let mut execute = |commands: Vec<Command>| {
-            let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
-            let (content, payload) = encoder.encode(&commands, |key| replica.engine().store().hash(key));
+            let commands: Vec<LocalCommand> =
+                commands.into_iter().map(|it| LocalCommand::ordered(replica.engine().store().plan(it))).collect();
+            let (content, payload) = encoder.encode(&commands);
             let (told, done) = mpsc::channel();
             let batch = LocalBatch { proxy: 1, commands, content, payload };
             replica.submit(batch, Box::new(move |outcome| drop(told.send(outcome))));

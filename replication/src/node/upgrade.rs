@@ -32,7 +32,7 @@ pub(super) fn check_members(cx: &Context, configuration: &Configuration) -> Resu
 
 /// Checks that the cluster version has all commands of a client's batch (U1).
 pub(super) fn check_batch(cx: &Context, batch: &LocalBatch) -> Result<(), Refusal> {
-    let checked = batch.commands.iter().try_for_each(|local| cx.engine.check_version(&local.command));
+    let checked = batch.commands.iter().try_for_each(|local| cx.engine.check_version(&local.plan));
     checked.map_err(|error| Refusal::Rejected(error.to_string()))
 }
 

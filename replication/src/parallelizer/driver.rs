@@ -12,7 +12,7 @@ use crate::batch::LocalCommand;
 use crate::parallelizer::pool::{Done, Options, OwnedWork, Pool, TimeSlices};
 use crate::parallelizer::work::{Consecutive, Executor};
 use skink_engine::command::Context;
-use skink_engine::command::{Command, CommandError, Corruption, Reply};
+use skink_engine::command::{CommandError, Corruption, Plan, Reply};
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::position::Revision;
@@ -66,14 +66,14 @@ impl OnEngine {
 }
 
 impl Executor for OnEngine {
-    fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault> {
+    fn execute(&self, plan: &Plan, revision: Revision, time_ms: u64) -> Result<Reply, Fault> {
         match self
             .engine
             .store()
-            .execute(command, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len })
+            .execute_plan(plan, Context { revision, now_ms: time_ms, max_value_len: self.max_value_len })
         {
             // No state depends on a read, so corruption becomes an error reply, as it does for any other read.
-            Err(Fault::Corrupt { path, offset, what, .. }) if command.is_read_only() => {
+            Err(Fault::Corrupt { path, offset, what, .. }) if plan.is_read_only() => {
                 Ok(Reply::Failed(CommandError::Corrupt(Box::new(Corruption { path, offset, what: what.into() }))))
             }
             result => result,
@@ -83,19 +83,18 @@ impl Executor for OnEngine {
     fn execute_run(&self, commands: Consecutive<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
         let (all, max_value_len) = (commands.commands, self.max_value_len);
         let commands =
-            commands.map(|(local, revision)| (&local.command, Context { revision, now_ms: time_ms, max_value_len }));
+            commands.map(|(local, revision)| (&local.plan, Context { revision, now_ms: time_ms, max_value_len }));
         self.engine.store().execute_run(commands, |at| all[at].start_lap())
     }
 
     fn prefetch(&self, commands: &[LocalCommand]) {
-        self.engine.store().prefetch(commands.iter().map(|local| &local.command));
+        self.engine.store().prefetch(commands.iter().map(|local| &local.plan));
     }
 }
 
 /// Worker threads that execute commands as a parallelizer releases them.
 pub struct Workers {
     pool: Pool,
-    engine: Arc<Engine>,
     is_stalled: bool,
 }
 
@@ -107,7 +106,6 @@ impl Workers {
     /// A thread cannot be started.
     pub(crate) fn start(
         options: &Options,
-        engine: &Arc<Engine>,
         executor: Arc<dyn Executor + Send + Sync>,
     ) -> Result<Option<Box<dyn ParallelExecutor>>, Fault> {
         if options.workers <= 1 {
@@ -115,7 +113,7 @@ impl Workers {
         }
         let pool = Pool::start(options, executor)?;
         tracing::info!(workers = options.workers, parallelizer = %options.parallelizer, "commands are executed in parallel");
-        Ok(Some(Box::new(Workers { pool, engine: Arc::clone(engine), is_stalled: false })))
+        Ok(Some(Box::new(Workers { pool, is_stalled: false })))
     }
 }
 
@@ -129,8 +127,7 @@ impl ParallelExecutor for Workers {
     }
 
     fn submit(&mut self, work: OwnedWork) {
-        let Workers { pool, engine, .. } = self;
-        pool.submit(work, |key| engine.store().hash(key));
+        self.pool.submit(work);
     }
 
     fn join(&mut self, done: &mut Vec<Done>) -> Result<Option<String>, Fault> {
@@ -163,7 +160,6 @@ pub mod simulated {
     use crate::parallelizer::{BatchNumber, Footprints, Kind, Parallelizer, Unit, build};
     use skink_engine::command::Reply;
     use skink_engine::error::Fault;
-    use skink_engine::key::{Key, KeyHash};
     use std::collections::VecDeque;
 
     struct SimulatedBatch {
@@ -173,32 +169,33 @@ pub mod simulated {
     }
 
     /// Simulated workers on one thread. A seeded generator picks the worker that runs next.
-    pub struct Simulated<E, H> {
+    pub struct Simulated<E> {
         parallelizer: Box<dyn Parallelizer>,
         executor: E,
-        hash: H,
         workers: usize,
         random: u64,
         submitted: u64,
         slots: VecDeque<SimulatedBatch>,
         /// Each worker's current unit and the number of its commands already executed.
         busy: Vec<Option<(Unit, usize)>>,
+        /// Replaces the footprints of a batch, to inject a bug.
+        pub distort: fn(&OwnedWork) -> Option<Footprints>,
     }
 
-    impl<E: Executor + Send, H: Fn(Key<'_>) -> KeyHash + Send> Simulated<E, H> {
+    impl<E: Executor + Send> Simulated<E> {
         /// Creates `workers` simulated workers with a parallelizer of the given kind.
-        pub fn new(kind: Kind, workers: usize, seed: u64, executor: E, hash: H) -> Simulated<E, H> {
+        pub fn new(kind: Kind, workers: usize, seed: u64, executor: E) -> Simulated<E> {
             let busy = (0..workers).map(|_| None).collect();
             let parallelizer = build(kind, workers);
             Simulated {
                 parallelizer,
                 executor,
-                hash,
                 workers,
                 random: seed | 1,
                 submitted: 0,
                 slots: VecDeque::new(),
                 busy,
+                distort: |_| None,
             }
         }
 
@@ -234,7 +231,7 @@ pub mod simulated {
                 return Ok(true);
             }
             let revision = work.instance.revision(indexes[number]);
-            let result = self.executor.execute(&work.commands[number].command, revision, work.time_ms);
+            let result = self.executor.execute(&work.commands[number].plan, revision, work.time_ms);
             let is_done = result.is_ok();
             let outcome = result.map(|reply| replies[number] = Some(reply));
             self.busy[worker] = Some((unit, executed + usize::from(is_done)));
@@ -242,14 +239,14 @@ pub mod simulated {
         }
     }
 
-    impl<E: Executor + Send, H: Fn(Key<'_>) -> KeyHash + Send> ParallelExecutor for Simulated<E, H> {
+    impl<E: Executor + Send> ParallelExecutor for Simulated<E> {
         fn breadth(&self) -> usize {
             self.workers
         }
 
         fn submit(&mut self, work: OwnedWork) {
-            let commands = work.commands.iter().map(|local| &local.command);
-            let footprints = Footprints::of(commands, &self.hash);
+            let commands = work.commands.iter().map(|local| &local.plan);
+            let footprints = (self.distort)(&work).unwrap_or_else(|| Footprints::of(commands));
             self.submitted += 1;
             self.parallelizer.admit(Self::number(&work), &footprints);
             let mut index = 0_u16;

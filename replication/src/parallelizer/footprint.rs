@@ -1,8 +1,7 @@
 //! The read/write sets of a batch's commands, in flat arrays that are reused without allocating.
 
 use super::table::Waits;
-use skink_engine::command::{Access, Command, Footprint};
-use skink_engine::key::{Key, KeyHash};
+use skink_engine::command::{Access, Footprint, Plan};
 
 /// One key access by a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,10 +26,10 @@ pub struct Footprints {
 }
 
 impl Footprints {
-    /// Computes the read/write sets of `commands`.
-    pub fn of<'c>(commands: impl IntoIterator<Item = &'c Command>, hash: impl Fn(Key<'_>) -> KeyHash) -> Footprints {
+    /// Computes the read/write sets of these commands.
+    pub fn of<'p>(plans: impl IntoIterator<Item = &'p Plan>) -> Footprints {
         let mut footprints = Footprints::default();
-        commands.into_iter().for_each(|command| footprints.push(command, &hash));
+        plans.into_iter().for_each(|plan| footprints.push(plan));
         footprints
     }
 
@@ -44,12 +43,13 @@ impl Footprints {
     }
 
     /// Adds a command.
-    pub fn push(&mut self, command: &Command, hash: impl Fn(Key<'_>) -> KeyHash) {
-        let begin = self.touches.len();
-        let touches = &mut self.touches;
-        let footprint =
-            command.footprint(&mut |key, access| touches.push(Touch { digest: hash(key).digest(), access }));
-        self.end_command(begin, footprint == Footprint::Everything);
+    pub fn push(&mut self, plan: &Plan) {
+        match plan.footprint() {
+            Footprint::Keys => {
+                self.push_keys(plan.hashes().map(|(hash, access)| Touch { digest: hash.digest(), access }))
+            }
+            Footprint::Everything => self.push_everything(),
+        }
     }
 
     /// Adds a command with the given accesses.
@@ -128,10 +128,11 @@ mod tests {
     use super::{Footprints, Touch};
     use skink_engine::command::{Access, Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
     use skink_engine::key::{Key, KeyHash};
+    use skink_engine::testing::{SEED, plan};
 
     #[test]
     fn each_digest_appears_once_with_strongest_access() {
-        let hash = |key: Key<'_>| KeyHash::of(key, 3);
+        let hash = |key: Key<'_>| KeyHash::of(key, SEED);
         let read = |key: &'static str| Command::from(StringCommand::Read { key: key.into() });
         let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "1"));
         let transaction = |commands| {
@@ -150,7 +151,9 @@ mod tests {
             transaction(vec![read("a"), Command::from(DatabaseCommand::Count)]),
             transaction(Vec::new()),
             read("b"),
-        ];
+        ]
+        .each_ref()
+        .map(plan);
         let touch = |key: &str, access| Touch { digest: hash(key.into()).digest(), access };
         let mut both = vec![touch("a", Access::Write), touch("b", Access::Read)];
         both.sort_unstable_by(|left, right| right.cmp(left));
@@ -162,11 +165,11 @@ mod tests {
             Some(Vec::new()),
             Some(vec![touch("b", Access::Read)]),
         ];
-        let mut footprints = Footprints::of(&commands, hash);
+        let mut footprints = Footprints::of(&commands);
         assert!(footprints.commands().eq(expected.iter().map(Option::as_deref)));
         assert!(footprints.everything() == [2, 3] && footprints.len() == 6);
         footprints.clear();
-        footprints.push(&commands[0], hash);
+        footprints.push(&commands[0]);
         assert!(
             footprints.commands().eq(expected[..1].iter().map(Option::as_deref)) && footprints.everything().is_empty()
         );

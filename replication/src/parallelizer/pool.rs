@@ -29,7 +29,6 @@ use crate::parallelizer::work::{self, Consecutive, Executor, ReplyBudget, execut
 use crate::parallelizer::{Finder, Footprints, Kind, build};
 use skink_engine::command::Reply;
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -274,19 +273,19 @@ impl Pool {
         breadth(self.slice_cost_ns)
     }
 
-    /// Submits the next batch of the log. `hash` is the key hash function.
+    /// Submits the next batch of the log.
     ///
     /// # Panics
     /// If the batch's instance is not after the previous batch's.
-    pub fn submit(&mut self, work: OwnedWork, hash: impl Fn(Key<'_>) -> KeyHash) {
+    pub fn submit(&mut self, work: OwnedWork) {
         if self.in_work_queue > 0 || self.has_failed || self.is_worth_workers() {
-            return self.hand_over(SharedBatch::new(work, Vec::new()), hash);
+            return self.hand_over(SharedBatch::new(work, Vec::new()));
         }
         let mut replies = Vec::new();
         match self.execute(&work, &mut replies) {
             Ok(()) => self.executed.push_back(Done { instance: work.instance, replies }),
             // Let the workers retry the rest; they stall if the fault persists.
-            Err(fault) if fault.is_transient() => self.hand_over(SharedBatch::new(work, replies), hash),
+            Err(fault) if fault.is_transient() => self.hand_over(SharedBatch::new(work, replies)),
             Err(fault) => {
                 self.has_failed = true;
                 self.work_queue.fail(fault);
@@ -294,9 +293,9 @@ impl Pool {
         }
     }
 
-    fn hand_over(&mut self, batch: SharedBatch, hash: impl Fn(Key<'_>) -> KeyHash) {
+    fn hand_over(&mut self, batch: SharedBatch) {
         self.footprints.clear();
-        batch.work.commands.iter().for_each(|local| self.footprints.push(&local.command, &hash));
+        batch.work.commands.iter().for_each(|local| self.footprints.push(&local.plan));
         if let Some(finder) = &mut self.finder {
             finder.find(&mut self.footprints);
         }

@@ -1,7 +1,7 @@
 //! Sequential execution of a batch's commands.
 
 use crate::batch::LocalCommand;
-use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::command::{CommandError, Plan, Reply};
 use skink_engine::env::memory::{self, MemoryBudget, Purpose};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
@@ -67,7 +67,7 @@ impl Consecutive<'_> {
             }
             let Some((local, revision)) = self.next() else { return Ok(()) };
             let _lap = local.start_lap();
-            done(executor.execute(&local.command, revision, time_ms)?);
+            done(executor.execute(&local.plan, revision, time_ms)?);
             prefetched -= 1;
         }
     }
@@ -79,7 +79,7 @@ pub trait Executor: Sync {
     ///
     /// # Errors
     /// A storage fault. The caller must stop.
-    fn execute(&self, command: &Command, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
+    fn execute(&self, plan: &Plan, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
 
     /// Executes none or more of the next commands as a [run](skink_engine::engine::Store::execute_run), and returns
     /// their replies.
@@ -173,14 +173,14 @@ mod tests {
     use super::{Executor, Work, execute_in_order};
     use crate::batch::LocalCommand;
     use parking_lot::Mutex;
-    use skink_engine::command::{Command, DatabaseCommand, Reply};
+    use skink_engine::command::{Command, DatabaseCommand, Plan, Reply};
     use skink_engine::error::Fault;
     use skink_engine::position::{Instance, Revision};
 
     struct Record(Mutex<Vec<(u16, bool)>>);
 
     impl Executor for Record {
-        fn execute(&self, command: &Command, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
+        fn execute(&self, command: &Plan, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
             self.0.lock().push((revision.index(), command.is_read_only()));
             Ok(Reply::Null)
         }
@@ -190,7 +190,7 @@ mod tests {
     fn replies_over_budget_are_dropped() {
         struct Long;
         impl Executor for Long {
-            fn execute(&self, command: &Command, _: Revision, _: u64) -> Result<Reply, Fault> {
+            fn execute(&self, command: &Plan, _: Revision, _: u64) -> Result<Reply, Fault> {
                 Ok(if command.is_read_only() {
                     Reply::Bytes(vec![0; super::MemoryBudget::of_process().scale(super::ReplyBudget::ALL) / 4].into())
                 } else {
@@ -200,7 +200,8 @@ mod tests {
         }
         let commands =
             [vec![Command::from(DatabaseCommand::Count); 6], vec![Command::from(DatabaseCommand::FlushAll)]].concat();
-        let commands: Vec<_> = commands.into_iter().map(LocalCommand::ordered).collect();
+        let commands: Vec<_> =
+            commands.into_iter().map(|command| LocalCommand::ordered(Plan::new(command, 1))).collect();
         let are_lost = |is_awaited| {
             let work = Work { instance: Instance::ZERO.next(), time_ms: 0, commands: &commands };
             let mut replies = Vec::new();
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn ordered_commands_keep_their_payload_index() {
-        let local = |command, is_ordered| LocalCommand { command, is_ordered, stopwatch: None };
+        let local = |command, is_ordered| LocalCommand { plan: Plan::new(command, 1), is_ordered, stopwatch: None };
         let commands = [
             local(Command::from(DatabaseCommand::FlushAll), true),
             local(Command::from(DatabaseCommand::Count), false),

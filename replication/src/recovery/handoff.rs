@@ -117,11 +117,8 @@ impl Recovery {
     /// Requests the keys of a new local batch while it is being ordered. Keys that it only overwrites are not needed.
     pub(crate) fn prefetch_batch(&mut self, cx: &Context, commands: &[LocalCommand]) {
         let Some(handoff) = self.phase.handoff_mut() else { return };
-        let reading = commands.iter().filter(|local| !local.command.is_blind());
-        handoff.prefetch(
-            reading.filter_map(|local| keys_of_command(&local.command, &|key| cx.engine.store().hash(key))).flatten(),
-            cx.now,
-        );
+        let reading = commands.iter().filter(|local| !local.plan.is_blind());
+        handoff.prefetch(reading.filter_map(|local| keys_of_command(&local.plan)).flatten(), cx.now);
     }
 
     /// Records that a large message from `peer` is in flight. It may be a chunk, or be ahead of one, so requests to

@@ -318,7 +318,8 @@ impl Rebuild {
     }
 }
 
-/// Returns whether a directory without a label has belonged to a cluster: a standalone server does not count its starts.
+/// Returns whether a directory without a label has belonged to a cluster: a standalone server does not count its
+/// starts.
 pub(crate) fn was_member(catalog: &Catalog) -> Result<bool, Fault> {
     Ok(catalog.last_incarnation()?.is_some())
 }

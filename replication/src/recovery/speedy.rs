@@ -228,10 +228,7 @@ impl Speedy {
         self.log.reserve(execution.backlog().len().saturating_sub(skipped));
         for delivered in execution.backlog().iter().skip(skipped).take(MAX_ENTERED) {
             let own = delivered.batch().and_then(|id| ordering.batches.get(&id));
-            self.log.enter(
-                delivered,
-                own.map_or(LocalReads::None, |own| LocalReads::of(&own.commands, |key| cx.engine.store().hash(key))),
-            );
+            self.log.enter(delivered, own.map_or(LocalReads::None, |own| LocalReads::of(&own.commands)));
             self.own.extend(own.map(|_| delivered.instance));
         }
         execution.note_time_ahead(self.log.time_ms());

@@ -152,13 +152,13 @@ impl<'a> Replay<'a> {
             return Ok(ControlFlow::Continue(()));
         }
         let commands = batch::decode(payload)?;
-        for (index, command) in (0..=u16::MAX).zip(&commands) {
+        for (index, command) in (0..=u16::MAX).zip(commands) {
             let landmark = Landmark { revision: instance.revision(index), time_ms, flush: command.flush() };
             if !self.target.includes(instance, index, time_ms) {
                 self.report.next = Some(landmark);
                 return Ok(ControlFlow::Break(()));
             }
-            let reply = self.executor.execute(command, landmark.revision, time_ms)?;
+            let reply = self.executor.execute(&self.engine.store().plan(command), landmark.revision, time_ms)?;
             self.report.commands += 1;
             self.report.last = Some(landmark);
             if landmark.flush.is_some() && reply != Reply::Failed(CommandError::Inactive) {

@@ -219,7 +219,7 @@ impl Survivor {
                 Effect::None => {}
                 Effect::Duplicate => self.report.duplicates += 1,
                 Effect::Batch(header, payload) => {
-                    match read_commands(&self.files, &mut reader, header, *payload) {
+                    match read_commands(&self.files, &mut reader, 0, header, *payload) {
                         Ok(commands) => self.report.commands += commands.len() as u64,
                         Err(fault) => {
                             cause = Some(as_corruption(fault)?);
@@ -267,7 +267,8 @@ impl Survivor {
         for batches in self.batches.chunks(COMPACTION_INTERVAL) {
             for batch in batches {
                 interrupt.check()?;
-                let commands = read_commands(&self.files, &mut reader, &batch.header, batch.payload)?;
+                let commands =
+                    read_commands(&self.files, &mut reader, engine.store().seed(), &batch.header, batch.payload)?;
                 let Some(salvage) = &mut salvage else {
                     let work = Work { instance: batch.instance, time_ms: batch.time_ms, commands: &commands };
                     execute_in_order(&work, &executor, false, &mut Vec::new())
@@ -278,7 +279,7 @@ impl Survivor {
                     let revision = batch.instance.revision(index);
                     salvage.execute(
                         engine,
-                        &local.command,
+                        local.plan.command(),
                         Context { revision, now_ms: batch.time_ms, max_value_len },
                     )?;
                 }
@@ -296,10 +297,11 @@ impl Survivor {
 fn read_commands(
     files: &LogFiles,
     reader: &mut BodyReader<'_>,
+    seed: u64,
     header: &Header,
     payload: LogPosition,
 ) -> Result<Vec<LocalCommand>, Fault> {
-    batch::commands(header, &reader.read(payload)?.into(), |what| wal::damaged(files, payload, what))
+    batch::commands(header, &reader.read(payload)?.into(), seed, |what| wal::damaged(files, payload, what))
 }
 
 /// Distinguishes lost data from data that this process merely cannot access: `--accept-data-loss` must not drop writes

@@ -1,7 +1,7 @@
 //! Corruption found by reads and by background work: what is logged, and when the alarm ends.
 //!
-//! A replica of a cluster keeps the alarm until it has repaired the segment. Any server also clears it once the scrubber
-//! has verified every segment since the last report, for example because the corrupt data was deleted.
+//! A replica of a cluster keeps the alarm until it has repaired the segment. Any server also clears it once the
+//! scrubber has verified every segment since the last report, for example because the corrupt data was deleted.
 
 use super::Replica;
 use crate::types::alarm::{Alarm, Alarms};

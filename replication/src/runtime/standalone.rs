@@ -126,8 +126,12 @@ mod tests {
             thread::sleep(Duration::from_millis(1));
         }
 
-        let commands = vec![LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, "key", "value")))];
-        let (content, payload) = BatchEncoder::default().encode(&commands, |key| replica.engine().store().hash(key));
+        let commands = vec![LocalCommand::ordered(replica.engine().store().plan(Command::from(Put::new(
+            PutMode::Upsert,
+            "key",
+            "value",
+        ))))];
+        let (content, payload) = BatchEncoder::default().encode(&commands);
         let (sender, answer) = mpsc::channel();
         let reply = move |outcome: BatchOutcome| sender.send((outcome.is_ok(), thread::current().id())).unwrap();
         replica.submit_and_help(LocalBatch { proxy: 1, commands, content, payload }, Box::new(reply));

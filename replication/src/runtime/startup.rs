@@ -128,13 +128,13 @@ impl Replica {
         if let Some(addresses) = options.advertised.clone() {
             node.set_addresses(addresses);
         }
-        node.set_read_ahead(ReadAhead::new(Arc::clone(engine.log_files())));
+        node.set_read_ahead(ReadAhead::new(&engine));
         let wakes = waker.clone();
         // If the wake-up fails, the next tick picks up the result.
         node.use_io_threads(move || drop(wakes.wake()));
         let pool_options =
             pool::Options { workers: options.workers, parallelizer: options.parallelizer, ..pool::Options::default() };
-        if let Some(parallel_executor) = Workers::start(&pool_options, &engine, Arc::new(OnEngine::new(&engine)))? {
+        if let Some(parallel_executor) = Workers::start(&pool_options, Arc::new(OnEngine::new(&engine)))? {
             node.set_parallel_executor(parallel_executor);
         }
         let shared = Arc::new(Shared::new(engine, options, &node, waker, clock));

@@ -6,8 +6,7 @@ pub use keys::{AccessKind, KeyDigests};
 
 use keys::Parts;
 use serde::{Deserialize, Serialize, Serializer};
-use skink_engine::command::{Command, Footprint};
-use skink_engine::key::{Key, KeyHash};
+use skink_engine::command::{Footprint, Plan};
 
 /// A batch's identity: its proxy, the proxy's incarnation and a sequence number (O3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -65,15 +64,15 @@ impl TryFrom<EncodedDigests<'_>> for Digests {
 
 impl Digests {
     /// Computes the digests of a batch's commands.
-    pub fn of<'c>(commands: impl Iterator<Item = &'c Command>, hash: impl Fn(Key<'_>) -> KeyHash) -> Digests {
-        let mut touches = Vec::new();
-        for command in commands {
-            let is_blind = command.is_blind();
-            let footprint = command.footprint(&mut |key, access| {
-                touches.push((hash(key).digest(), if is_blind { AccessKind::Overwrite } else { access.into() }));
-            });
-            if footprint == Footprint::Everything {
+    pub fn of<'p>(plans: impl Iterator<Item = &'p Plan>) -> Digests {
+        let mut touches = Vec::with_capacity(plans.size_hint().1.unwrap_or(0));
+        for plan in plans {
+            if plan.footprint() == Footprint::Everything {
                 return Digests::Everything;
+            }
+            let is_blind = plan.is_blind();
+            for (hash, access) in plan.hashes() {
+                touches.push((hash.digest(), if is_blind { AccessKind::Overwrite } else { access.into() }));
             }
         }
         Digests::Keys(KeyDigests::new(touches))
@@ -91,6 +90,9 @@ pub enum Content {
         payload_crc: u32,
         /// The most bytes of records that the commands write, as far as their origin knows (S6).
         max_written: u64,
+        /// The units of work, of about a nanosecond, that the commands' plans foresee. Work on collections is not
+        /// included, because only execution can tell it.
+        work: u32,
         /// The keys that the commands access.
         digests: Digests,
     },
@@ -118,14 +120,26 @@ pub struct Header {
     pub content: Content,
 }
 
-/// Cost charged per key, and minimum cost of a batch, in payload bytes. The payload itself may be short or compressed.
-const KEY_COST: u64 = 512;
+/// The units of work to replay any batch, and each command or key in it.
+const BATCH_WORK: u64 = 12_000;
+pub(crate) const KEY_WORK: u64 = 1_250;
+/// The least [cost](Header::cost) of a batch, in bytes, and the work of a batch with that cost: one with 16 keys.
 const BATCH_COST: u64 = 8 << 10;
+pub(crate) const WORK_PER_WEIGHT: u64 = BATCH_WORK + 16 * KEY_WORK;
 
 impl Header {
-    /// Returns the cost of executing the batch, in payload bytes.
+    /// Returns the units of work to replay the batch, apart from its work on collections.
+    pub(crate) fn work(&self) -> u64 {
+        match self.content {
+            Content::Commands { work, .. } => BATCH_WORK + u64::from(work),
+            Content::CheckpointMarker => BATCH_WORK,
+        }
+    }
+
+    /// Returns the batch's work in the unit of flow control, which also bounds memory: bytes, of which a key counts
+    /// 500.
     pub(crate) fn cost(&self) -> u64 {
-        self.payload_len().max(self.key_count() as u64 * KEY_COST).max(BATCH_COST)
+        ((self.work() - BATCH_WORK) * 2 / 5).max(self.payload_len()).max(BATCH_COST)
     }
 
     /// Returns the number of small batches that cost as much as this one, which is at least 1.
@@ -163,26 +177,30 @@ mod tests {
     use super::{AccessKind, Digests, KeyDigests};
     use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand};
     use skink_engine::key::{Key, KeyHash};
+    use skink_engine::testing::{SEED, plan};
 
     #[test]
     fn million_updates_need_under_5_mb_of_headers() {
         let id = super::BatchId { proxy: 5 << 16, incarnation: 1 << 40, sequence: 1 << 30 };
         let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, AccessKind::Overwrite))));
-        let content = super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, max_written: 0, digests };
+        let content =
+            super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, max_written: 0, work: 0, digests };
         let header = postcard::to_stdvec(&super::Header { id, time_ms: 1 << 41, content }).unwrap();
         assert!(20_000 * header.len() < 5_000_000, "{} bytes each", header.len());
     }
 
     #[test]
     fn digests_cover_keys_or_everything() {
-        let hash = |key: Key<'_>| KeyHash::of(key, 1);
+        let hash = |key: Key<'_>| KeyHash::of(key, SEED);
         let commands = [
             Command::from(StringCommand::Read { key: "a".into() }),
             Command::from(Put::new(PutMode::Upsert, "a", "1")),
             Command::from(StringCommand::Read { key: "b".into() }),
             Command::from(Put::new(PutMode::Upsert, "c", "1")),
             Command::from(Put::new(PutMode::Create, "d", "1")),
-        ];
+        ]
+        .each_ref()
+        .map(plan);
         let expected = [
             (b"a", AccessKind::Write),
             (b"b", AccessKind::Read),
@@ -190,8 +208,8 @@ mod tests {
             (b"d", AccessKind::Write),
         ];
         let expected = expected.map(|(key, touch)| (hash(key.into()).digest(), touch));
-        assert_eq!(Digests::of(commands.iter(), hash), Digests::Keys(KeyDigests::new(expected)));
-        let with_flush = [Command::from(DatabaseCommand::FlushAll)];
-        assert_eq!(Digests::of(commands.iter().chain(&with_flush), hash), Digests::Everything);
+        assert_eq!(Digests::of(commands.iter()), Digests::Keys(KeyDigests::new(expected)));
+        let with_flush = [plan(&DatabaseCommand::FlushAll.into())];
+        assert_eq!(Digests::of(commands.iter().chain(&with_flush)), Digests::Everything);
     }
 }

@@ -45,7 +45,8 @@ impl Histogram {
     #[inline]
     pub fn record(&self, duration: Duration, count: u64) {
         let us = rounded_micros(duration);
-        self.buckets[BOUNDS_US.partition_point(|end| *end < us)].add(count);
+        // Most durations are short, so this beats a binary search.
+        self.buckets[BOUNDS_US.iter().take_while(|end| **end < us).count()].add(count);
         self.sum_us.add(us.saturating_mul(count));
     }
 

@@ -4,8 +4,9 @@
 //! because another zstd version may compress differently.
 
 use bytes::Bytes;
+use skink_engine::command::Plan;
 use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
-use skink_engine::key::{KeyHash, Space};
+use skink_engine::key::Space;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 use skink_replication::transport::fuzzing;
 use skink_replication::types::header::Content;
@@ -37,8 +38,11 @@ fn commands() -> Vec<Command> {
 }
 
 fn encode(commands: &[Command]) -> (Content, Bytes) {
-    let local: Vec<LocalCommand> = commands.iter().map(|command| LocalCommand::ordered(command.clone())).collect();
-    BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 0x1122_3344_5566_7788))
+    let local: Vec<LocalCommand> = commands
+        .iter()
+        .map(|command| LocalCommand::ordered(Plan::new(command.clone(), 0x1122_3344_5566_7788)))
+        .collect();
+    BatchEncoder::default().encode(&local)
 }
 
 #[test]

@@ -51,11 +51,12 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 
 /// Builds batch `number`, which writes its own key and the count.
 fn batch(replica: &Replica, number: u64) -> LocalBatch {
-    let put = |key: String, value: String| LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, key, value)));
+    let put = |key: String, value: String| {
+        LocalCommand::ordered(replica.engine().store().plan(Put::new(PutMode::Upsert, key, value).into()))
+    };
     let value = format!("{number} {}", "x".repeat((number * 37 % 3000) as usize));
     let commands = vec![put(format!("key{number:06}"), value), put(COUNT.into(), number.to_string())];
-    let engine = replica.engine();
-    let (content, payload) = BatchEncoder::default().encode(&commands, |key| engine.store().hash(key));
+    let (content, payload) = BatchEncoder::default().encode(&commands);
     LocalBatch { proxy: 1, commands, content, payload }
 }
 

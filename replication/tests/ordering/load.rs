@@ -91,6 +91,7 @@ fn header(sequence: u64) -> Arc<Header> {
         payload_len: 100,
         payload_crc: 0,
         max_written: 0,
+        work: 0,
         digests: Digests::Keys(KeyDigests::default()),
     };
     Arc::new(Header { id: id(sequence), time_ms: 0, content })

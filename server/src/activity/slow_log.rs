@@ -4,7 +4,7 @@
 
 use super::clients::Client;
 use crate::redis::{CommandSpec, Secrets};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) const REDACTED: &[u8] = b"(redacted)";
 /// is known, so it only copies.
 ///
 /// The format is the number of arguments, then the full length and the kept bytes of each kept one. Numbers are `u32`.
-pub(crate) fn capture(spec: &CommandSpec, arguments: &[Bytes], out: &mut BytesMut) {
+pub(crate) fn capture(spec: &CommandSpec, arguments: &[Bytes], out: &mut Vec<u8>) {
     out.extend_from_slice(&(arguments.len() as u32).to_ne_bytes());
     let public = public_arguments(spec, arguments);
     // The last place is for the number of omitted arguments.

@@ -8,7 +8,9 @@ use crate::redis::{
 };
 use crate::statement::{Search, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::{self, Access, Action, Command, Expiry, Pattern, Range, RangeQuery, RowOperation, Usage};
+use skink_engine::command::{
+    self, Access, Action, Command, Expiry, Footprint, Pattern, Plan, Range, RangeQuery, RowOperation, Usage,
+};
 use smallvec::SmallVec;
 
 /// The commands that are equivalent to `READ WHERE`.
@@ -88,10 +90,10 @@ impl<'a> Needs<'a> {
     }
 
     /// Returns the needs of a request. Those of `STATEMENT` exclude its statements; see [`Needs::of_statement`].
-    pub(crate) fn of_request(spec: &CommandSpec, request: &'a Request) -> Needs<'a> {
+    pub(crate) fn of_request(spec: &CommandSpec, request: &'a Request<Plan>) -> Needs<'a> {
         let mut needs = Needs::of_spec(spec);
         let request = match request {
-            Request::Execute { command, .. } => return needs.and_keys_of(command),
+            Request::Execute { command, .. } => return needs.and_keys_of_plan(command),
             // As in Redis, the declared keys are checked now. The leader checks each command that the script runs.
             Request::Script { request: ScriptRequest::Run { keys, access, .. }, .. } => {
                 let access = KeyAccess { read: true, write: *access == Access::Write };
@@ -204,6 +206,15 @@ impl<'a> Needs<'a> {
     pub(crate) fn and_read_all_keys(mut self) -> Needs<'a> {
         self.keys.push((Keys::All, KeyAccess::READ));
         self
+    }
+
+    /// Like [`Needs::and_keys_of`], but takes the keys from the plan if it names all of them.
+    fn and_keys_of_plan(mut self, plan: &'a Plan) -> Needs<'a> {
+        if plan.footprint() == Footprint::Everything || plan.keys().any(|it| !it.key.space.is_database()) {
+            return self.and_keys_of(plan.command());
+        }
+        self.keys.extend(plan.keys().map(|it| (Keys::One(it.key.name), it.usage.into())));
+        self.and_channels(SubscriptionKind::Channel, plan.command().messages().map(|message| &message.channel))
     }
 
     /// Adds the keys that a command can reach.

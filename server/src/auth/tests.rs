@@ -14,6 +14,7 @@ use crate::util::hot_reload::replace;
 use bytes::Bytes;
 use proptest::prelude::*;
 use skink_engine::command::{Context, Pattern, Range, RangeQuery};
+use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use skink_engine::testing::state::MapState;
 use std::ops::Bound;
@@ -196,11 +197,11 @@ fn command_is_parsed_authorized_and_evaluated_without_a_server() {
     let mut call = |line: &'static str| {
         let arguments = line.split(' ').map(Bytes::from).collect();
         let spec = redis::find(&arguments).unwrap();
-        let request = spec.parse(arguments).unwrap();
+        let request = spec.parse(arguments).unwrap().planned(Space::DEFAULT, 0);
         users[0].check(&Needs::of_request(spec, &request)).ok()?;
         let Request::Execute { command, shape } = request else { panic!("{line} has keys") };
         let context = Context { revision: Revision::from_raw(1), now_ms: 1, max_value_len: 100 };
-        Some(shape.present(state.execute(&command, context)))
+        Some(shape.present(state.execute(command.command(), context)))
     };
     assert_eq!(call("SET a 1"), Some(Frame::OK));
     assert_eq!(call("COPY a b"), Some(Frame::Integer(1)));

@@ -8,8 +8,8 @@ use crate::config::timeouts::{
 use crate::context::ServerContext;
 use crate::history::{Event, Kind};
 use crate::proxy::errors::report_fault;
-use crate::proxy::redelivery::{Deletion, Ledger, Returner, TakePermit};
-use crate::proxy::{Completion, Mailbox, Proxy};
+use crate::proxy::redelivery::{Ledger, Returner, TakePermit};
+use crate::proxy::{Mailbox, Submission};
 use skink_engine::command::family::delivery::{DROPPED, RETURNED};
 use skink_engine::command::{Command, Reply, WriteKind};
 use skink_engine::key::Space;
@@ -82,7 +82,9 @@ async fn delete_confirmed(context: &ThreadContext) {
         sleep(CONFIRMATION_INTERVAL).await;
         if context.server.replica.admit(WriteKind::Remove).is_ok() {
             let deletions = ledger.borrow_mut().begin_deletions();
-            let replies = execute(&context.proxy, deletions.iter().map(Deletion::command).collect()).await;
+            let replies =
+                execute(context, deletions.iter().map(|it| Submission::of_write(context.plan(it.command()), None)))
+                    .await;
             for (deletion, reply) in deletions.into_iter().zip(replies) {
                 ledger.borrow_mut().finish_deletion(deletion, reply.is_some());
             }
@@ -137,15 +139,15 @@ pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
         let Ok((commands, returner)) = step.await else { continue };
         current = Some(returner);
         match commands {
-            Ok(mut commands) => {
+            Ok(commands) => {
                 // The returns that have no space wait for a later step.
-                let reserve = |command: &Command| {
-                    let (demand, growth) = replica.admission().estimate(command, command.size());
-                    replica.reserve(demand, Basis::Measured, growth).ok()
+                let admit = |command: Command| {
+                    let plan = context.plan(command);
+                    let (cost, growth) = context.proxy.estimate(&plan);
+                    let reservation = replica.reserve(cost.demand, Basis::Measured, growth).ok()?;
+                    Some(Submission::of_write(plan, Some(reservation)))
                 };
-                let reservations: Vec<_> = commands.iter().map_while(reserve).collect();
-                commands.truncate(reservations.len());
-                report_returns(&context.server, &execute(&context.proxy, commands).await);
+                report_returns(&context.server, &execute(&context, commands.into_iter().map_while(admit)).await);
             }
             Err(fault) => drop(report_fault(replica, &fault)),
         }
@@ -168,17 +170,11 @@ fn report_returns(server: &ServerContext, replies: &[Option<Reply>]) {
 }
 
 /// Executes writes in order. A write that is refused or uncertain has no reply.
-async fn execute(proxy: &Proxy, commands: Vec<Command>) -> Vec<Option<Reply>> {
-    let (mailbox, count) = (Rc::<Mailbox>::default(), commands.len());
-    for command in commands {
-        let size = command.size();
-        proxy.submit(command, true, size, size, &mailbox);
-    }
-    let mut replies = Vec::with_capacity(count);
-    while replies.len() < count {
-        std::future::poll_fn(|cx| mailbox.poll(cx)).await;
-        let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("only writes were submitted") };
-        replies.push(result.ok());
+async fn execute(context: &ThreadContext, writes: impl Iterator<Item = Submission>) -> Vec<Option<Reply>> {
+    let mailbox = Rc::<Mailbox>::default();
+    let mut replies: Vec<_> = writes.map(|write| context.proxy.submit(write, &mailbox)).map(|()| None).collect();
+    for reply in &mut replies {
+        *reply = mailbox.next_reply().await.ok();
     }
     replies
 }

@@ -1,33 +1,30 @@
-//! Request dispatch: checks each request against its row in the command table, and decides when it starts.
+//! Request dispatch: parses and plans each request, passes it through the [gate](crate::gate), and decides when it
+//! starts.
 //!
 //! ```text
-//! dispatch: login --> database --> subscriptions --> parse --> permissions --> slots --> the transaction's queue
-//!                                                                                '--> execute: ordering --> handler
+//! dispatch: parse --> plan --> gate --> the transaction's queue
+//!                               '--> execute: ordering --> handler, or router --> gate --> proxy
 //! ```
 
 use super::Connection;
 use super::admin::audit;
-use super::data::scripts::aborts::{self, Caller};
+use super::data::scripts::aborts::{self, Submitter};
 use super::data::transaction::{self, QueueError};
 use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
-use crate::auth::needs::Needs;
-use crate::discovery::slot_check::{SlotCheck, Slots};
+use crate::discovery::slot_check::{Slots, Violation};
+use crate::gate::{Arrival, Caller, Origin, Placement, Rejection};
 use crate::observability::queries::CLUSTER_DISABLED;
 use crate::redis::{
-    self, ConnectionRequest, Flags, InMulti, LocalRequest, Request, RequestError, ScriptRequest, Shape, WaitsFor, table,
+    self, CommandSpec, ConnectionRequest, InMulti, LocalRequest, Request, RequestError, ScriptRequest, Shape, WaitsFor,
+    table,
 };
 use crate::resp::Arguments;
 use crate::script::call::{Body, Step};
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError};
+use skink_engine::command::Plan;
 use skink_engine::key::Space;
 use std::fmt::Display;
-
-const NO_DATABASE: &str = "ERR this connection's last SELECT failed; reads and writes are rejected until it \
-    selects a database from 0 to 15, or sends RESET";
-const NO_DATABASE_ON_SHARD: &str = "ERR this connection's last SELECT failed, because a shard has only database 0; \
-    reads and writes are rejected until it sends SELECT 0 or RESET";
 
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
@@ -38,95 +35,139 @@ impl Connection {
             Ok(spec) => spec,
             Err(error) => return self.reject_unknown(&arguments, &error),
         };
-        if let Err(error) = self.auth.require_login(spec) {
-            return self.reject(error);
-        }
-        if self.database().is_none() && spec.needs_database() {
-            return self.reject(self.no_database_error());
-        }
-        if self.subscriptions.restrict(self.pipeline.output().version()) && !spec.rules.when_subscribed {
-            let reason = subscriptions::refusal(spec.name);
-            return match spec.rules.in_multi {
-                InMulti::Ends => self.abort_exec(reason),
-                _ => self.reject(format_args!("ERR {reason}")),
-            };
-        }
         self.pipeline.calls_mut().capture(&arguments);
+        let (server, database) = (&*self.context.server, self.database().unwrap_or_default());
         let is_queued = self.transaction.is_open() && !matches!(spec.rules.in_multi, InMulti::Runs | InMulti::Ends);
-        let queued_lens = is_queued.then(|| transaction::detach(&mut arguments));
-        let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
-        let max = self.context.server.max_value_len();
-        let monitored = self.context.server.feed.wants(spec).then(|| arguments.to_vec());
-        let listed = self.context.server.slot_check.as_ref().map(|_| Slots::of_arguments(spec, &arguments));
-        let mut request = spec.parse(arguments);
-        match &mut request {
-            Ok(Request::Execute { command: Command { database, .. }, .. } | Request::Script { database, .. }) => {
-                *database = self.database().unwrap_or_default()
-            }
-            Err(error) if spec.flags.has(Flags::SELECTS_DATABASE) => {
-                self.select_failed();
-                return self.reject(error);
-            }
-            _ => {}
-        }
-        let needs = || [request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request))];
-        if !self.auth.always_allows(spec)
-            && let Err(denial) = self.auth.authorize(needs)
-        {
-            return self.deny(&request, &denial);
-        }
-        if let Some(listed) = listed
-            && !self.check_slots(spec, listed, &mut request)
-        {
-            return;
-        }
-        if self.monitor.is_some() && (spec.needs_database() || matches!(request, Ok(Request::Execute { .. }))) {
-            return self.reject("ERR Replica can't interact with the keyspace");
+        let queued_len = is_queued.then(|| transaction::detach(&mut arguments));
+        let monitored = server.feed.wants(spec).then(|| arguments.to_vec());
+        let mut arrival = Arrival {
+            spec,
+            longest_argument: arguments.iter().map(Bytes::len).max().unwrap_or(0),
+            listed_slots: server.slot_check.as_ref().map_or(Slots::None, |_| Slots::of_arguments(spec, &arguments)),
+            request: spec.parse(arguments).map(|it| it.planned(database, server.replica.engine().store().seed())),
+        };
+        match self.caller().check_request(&mut arrival) {
+            Ok(placement) => self.note_placement(spec.name, placement),
+            Err(rejection) => return self.turn_away(spec, &arrival.request, rejection),
         }
         if let Some(arguments) = monitored {
-            self.context.server.feed.push(self.database().unwrap_or_default(), self.client.address(), spec, &arguments);
+            self.context.server.feed.push(database, self.client.address(), spec, &arguments);
         }
-        match request {
-            request if let Some(lens) = queued_lens => {
-                match self.transaction.queue(&self.context.server, spec, request, lens) {
-                    Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
-                    Err(error) => {
-                        if let QueueError::OverLimit(reason) = &error
-                            && !self.transaction.is_aborted()
-                        {
-                            Caller::of(&self.auth).report_abort(&self.context.server, None, reason);
-                        }
-                        self.reject(error)
+        match (arrival.request, queued_len) {
+            (request, Some(len)) => match self.transaction.queue(&self.context.server, spec, request, len) {
+                Ok(()) => self.pipeline.reply(|writer| writer.simple("QUEUED")),
+                Err(error) => {
+                    if let QueueError::OverLimit(reason) = &error {
+                        self.report_aborted_transaction(reason);
                     }
+                    self.reject(error)
                 }
-            }
-            // A tree has room for a slightly longer element, but no transaction or import could write it again.
-            Ok(Request::Execute { command, .. }) if longest > max && command.reaches_nodes() => {
-                self.pipeline.error(format_args!("ERR {}", CommandError::ValueTooLong { len: longest as u64, max }));
-            }
-            Ok(request) => {
+            },
+            (Ok(request), None) => {
                 if let Request::Connection(request, _) = &request {
                     audit::command(&self.context.server, || self.auth.actor(), spec, request);
                 }
                 self.execute(request);
             }
-            Err(error) => self.pipeline.error(error),
+            (Err(error), None) => self.pipeline.error(error),
+        }
+    }
+
+    /// Returns this connection as the gate sees it.
+    #[inline]
+    pub(super) fn caller(&self) -> Caller<'_> {
+        let origin = Origin::Connection {
+            has_database: self.database().is_some(),
+            is_subscribed: self.subscriptions.restrict(self.pipeline.output().version()),
+            is_monitor: self.monitor.is_some(),
+            reads_stale: self.session.stale_reads(),
+            transaction: self.transaction.is_open().then(|| self.transaction.slots()),
+        };
+        Caller { server: &self.context.server, user: self.auth.user().map(|user| &**user), origin }
+    }
+
+    /// Records the slot of an accepted request, and counts it if a shard would have refused it.
+    #[inline]
+    pub(super) fn note_placement(&mut self, command: &str, Placement { slots, tolerated }: Placement) {
+        if let (Some(violation), Some(check)) = (tolerated, &self.context.server.slot_check) {
+            check.count(violation, command, self.client.address());
+        }
+        if let Some(slot) = slots.first() {
+            self.transaction.add_slot(slot);
+        }
+    }
+
+    /// Answers a request that the gate has refused. The client may ignore the error, so this has the same effects as
+    /// any other failure of the request.
+    #[cold]
+    pub(super) fn turn_away(
+        &mut self,
+        spec: &CommandSpec,
+        request: &Result<Request<Plan>, RequestError>,
+        rejection: Rejection,
+    ) {
+        let is_elsewhere =
+            matches!(rejection, Rejection::Violation(_) | Rejection::Redirect(_) | Rejection::Failover(_));
+        match &rejection {
+            Rejection::Denied(denial) => self.record_denial(denial),
+            Rejection::Limit(error) => self.report_aborted_transaction(&error.to_string()),
+            Rejection::InvalidSelect(_) => self.select_failed(),
+            Rejection::Monitor | Rejection::Violation(Violation::OtherDatabase) => {}
+            _ => self.pipeline.calls_mut().deny(),
+        }
+        if let Rejection::Failover(_) = rejection {
+            self.client.dismiss();
+        }
+        let is_denied = matches!(rejection, Rejection::Denied(_));
+        match request {
+            _ if !is_denied && !is_elsewhere => {}
+            Ok(Request::Connection(ConnectionRequest::Watch(keys), _)) => {
+                self.watches.refuse(self.session.database(), keys)
+            }
+            Ok(Request::Connection(ConnectionRequest::Local(LocalRequest::Select(other)), _))
+                if Some(*other) != self.database() =>
+            {
+                self.select_failed()
+            }
+            // A worker that asks for another job has recorded its last one.
+            Ok(Request::Execute { command, .. })
+                if is_elsewhere
+                    && !self.transaction.is_open()
+                    && self.context.server.redelivery.covers(command.command()) =>
+            {
+                self.context.deliveries.begin_pop(self.client.id())
+            }
+            _ if is_elsewhere && spec.rules.in_multi == InMulti::Ends => self.transaction.discard(&mut self.watches),
+            _ => {}
+        }
+        match (rejection, spec.rules.in_multi) {
+            (Rejection::Denied(denial), InMulti::Ends) => self.abort_exec(self.auth.explain(&denial)),
+            (Rejection::Denied(denial), _) => self.reject(self.auth.explain(&denial)),
+            (Rejection::Subscribed(name), InMulti::Ends) => self.abort_exec(subscriptions::refusal(name)),
+            (rejection, _) => self.reject(rejection),
+        }
+    }
+
+    /// Reports the first request that exceeds a limit in an open transaction.
+    fn report_aborted_transaction(&self, reason: &str) {
+        if self.transaction.is_open() && !self.transaction.is_aborted() {
+            Submitter::of(&self.auth).report_abort(&self.context.server, None, reason);
         }
     }
 
     /// Starts a request that has passed all checks, or defers it. It then comes here again when the queue is empty.
-    pub(super) fn execute(&mut self, request: Request) {
+    pub(super) fn execute(&mut self, request: Request<Plan>) {
         if !self.pipeline.is_drained() && self.pipeline.has_unanswered(self.waits_for(&request)) {
             return self.pipeline.defer(request);
         }
         match request {
             Request::Execute { command, shape: Shape::Blocking(sources) } => self.block(command, *sources),
             Request::Execute { command, .. } if self.pipeline.has_script_calls() => {
-                self.router().call(Body::One(Step::Command(command)), Vec::new())
+                self.router().call(Body::One(Step::Command(command.into_command())), Vec::new())
             }
-            Request::Execute { command, shape } => self.router().execute(command, shape),
+            Request::Execute { command, shape } => self.router().execute(command, shape, None),
             Request::Script { request: ScriptRequest::Kill, .. } => {
-                self.pipeline.start(aborts::kill(&self.context.server, Caller::of(&self.auth)))
+                self.pipeline.start(aborts::kill(&self.context.server, Submitter::of(&self.auth)))
             }
             Request::Script { database, request } => {
                 let watched = self.watches.absences();
@@ -137,7 +178,7 @@ impl Connection {
     }
 
     /// Returns what a request waits for on this connection.
-    fn waits_for(&self, request: &Request) -> WaitsFor {
+    fn waits_for(&self, request: &Request<Plan>) -> WaitsFor {
         match request {
             Request::Execute { command, shape: Shape::Plain } if self.joins_scripts(command) => WaitsFor::Commands,
             Request::Connection(ConnectionRequest::Exec, WaitsFor::Contents) => {
@@ -151,31 +192,12 @@ impl Connection {
     }
 
     /// Returns whether a command becomes a script call, instead of waiting for the scripts before it.
-    fn joins_scripts(&self, command: &Command) -> bool {
+    fn joins_scripts(&self, plan: &Plan) -> bool {
         self.pipeline.has_script_calls()
             && self.watches.is_empty()
             && !self.session.stale_reads()
-            && !self.context.server.redelivery.covers(command)
-            && self.scripts.can_carry(&self.pipeline, command)
-    }
-
-    /// Rejects a request that the user may not send. The client may ignore the error, so this has the same effects as
-    /// any other failure of the request.
-    pub(super) fn deny(&mut self, request: &Result<Request, RequestError>, denial: &Denial) {
-        self.record_denial(denial);
-        match request {
-            Ok(Request::Connection(ConnectionRequest::Exec, _)) => return self.abort_exec(self.auth.explain(denial)),
-            Ok(Request::Connection(ConnectionRequest::Watch(keys), _)) => {
-                self.watches.refuse(self.session.database(), keys)
-            }
-            Ok(Request::Connection(ConnectionRequest::Local(LocalRequest::Select(other)), _))
-                if Some(*other) != self.database() =>
-            {
-                self.select_failed()
-            }
-            _ => {}
-        }
-        self.reject(self.auth.explain(denial));
+            && !self.context.server.redelivery.covers(plan.command())
+            && self.scripts.can_carry(&self.pipeline, plan)
     }
 
     /// Counts the newest request as rejected, and adds it to `ACL LOG`.
@@ -193,11 +215,6 @@ impl Connection {
     /// Returns the database of the next command, or `None` after a failed `SELECT`.
     pub(super) fn database(&self) -> Option<Space> {
         self.transaction.database().or(self.session.database())
-    }
-
-    pub(super) fn no_database_error(&self) -> &'static str {
-        let is_shard = self.context.server.slot_check.as_ref().is_some_and(SlotCheck::is_shard);
-        if is_shard { NO_DATABASE_ON_SHARD } else { NO_DATABASE }
     }
 
     /// Keeps the commands after a failed `SELECT` from running in the wrong database.

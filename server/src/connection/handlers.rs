@@ -16,8 +16,8 @@ use super::session::{Session, hello};
 use super::{Connection, admin};
 use crate::activity::blocking::waiter::WaiterStep;
 use crate::activity::pubsub::subscriptions;
-use crate::auth::needs::Needs;
 use crate::discovery::sentinel::clients::{Findings, Inquiry};
+use crate::gate::{self, Rejection};
 use crate::net::Port;
 use crate::proxy::errors::refusal_text;
 use crate::redis::{
@@ -25,9 +25,10 @@ use crate::redis::{
     StatementReply, WaitsFor,
 };
 use crate::resp::{Frame, ProtocolVersion};
+use crate::script::call::Step;
 use crate::statement::{SearchOutput, Statement};
 use bytes::Bytes;
-use skink_engine::command::{Access, Action, Command, DatabaseCommand};
+use skink_engine::command::{Access, Action, DatabaseCommand, Plan};
 use skink_replication::batch::WriteError;
 use std::sync::Arc;
 
@@ -102,14 +103,14 @@ impl Connection {
     }
 
     /// Starts a blocking command outside a transaction.
-    pub(super) fn block(&mut self, command: Command, sources: Sources) {
-        if let Err(error) = command.check_keys() {
+    pub(super) fn block(&mut self, plan: Plan, sources: Sources) {
+        if let Err(error) = plan.check_key_count() {
             return self.pipeline.error(format_args!("ERR {error}"));
         }
-        if !self.charge(Blocking::estimate_bytes(&command)) {
+        if !self.charge(Blocking::estimate_bytes(&plan)) {
             return self.pipeline.refuse(OUT_OF_REQUEST_MEMORY);
         }
-        self.blocking = Some(Box::new(Blocking::start(self.router(), command, sources)));
+        self.blocking = Some(Box::new(Blocking::start(self.router(), plan, sources)));
     }
 
     /// Carries out a step of the blocking command.
@@ -117,8 +118,13 @@ impl Connection {
         match step {
             WaiterStep::Answer(_) if self.dismisses_worker() => self.close(),
             WaiterStep::Answer(reply) => self.pipeline.frame(&reply),
-            WaiterStep::Probe(probe) => Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe),
-            WaiterStep::Attempt(command) => self.attempt(Request::Execute { command, shape: Shape::Attempt }),
+            WaiterStep::Probe(probe) => {
+                let probe = self.context.plan(probe);
+                Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe, None)
+            }
+            WaiterStep::Attempt(command) => {
+                self.attempt(Request::Execute { command: self.context.plan(command), shape: Shape::Attempt })
+            }
         }
         self.context.proxy.record_activity(self.session.id(), self.pipeline.has_logged_commands());
     }
@@ -130,13 +136,15 @@ impl Connection {
     }
 
     /// Executes an attempt, unless the user has lost the permission during the wait.
-    fn attempt(&mut self, request: Request) {
+    fn attempt(&mut self, request: Request<Plan>) {
         if !self.auth.follow_users() {
             return self.close();
         }
-        match self.auth.authorize(|| self.pipeline.calls().oldest().map(|spec| Needs::of_request(spec, &request))) {
-            Ok(()) => self.execute(request),
-            Err(denial) => self.deny(&Ok(request), &denial),
+        let (spec, request) =
+            (self.pipeline.calls().oldest().expect("the blocking command is unanswered"), Ok(request));
+        match gate::check_permissions(self.caller().user, spec, &request) {
+            Ok(()) => request.into_iter().for_each(|request| self.execute(request)),
+            Err(denial) => self.turn_away(spec, &request, Rejection::Denied(denial)),
         }
     }
 
@@ -175,6 +183,9 @@ impl Connection {
     fn answer_and_apply(&mut self, request: LocalRequest, prepared: Option<&mut Prepared>) {
         let mut changes = Changes::default();
         let reply = self.answer(request, prepared, &mut changes);
+        if !matches!(reply, Frame::Error(_)) {
+            self.pipeline.calls_mut().send_if_push();
+        }
         self.pipeline.frame(&reply);
         self.apply(changes);
     }
@@ -215,15 +226,21 @@ impl Connection {
         });
         self.uncommitted = changes;
         if has_scripts {
-            let body = scripts::exec_body(entries, self.pipeline.output().version());
+            let steps = entries.into_iter().map(|entry| match entry? {
+                Request::Script { database, request } => Ok(Step::Script(database, request)),
+                Request::Execute { command, .. } => Ok(Step::Command(command.into_command())),
+                Request::Connection(..) => unreachable!("local requests are answered"),
+            });
+            let body = scripts::exec_body(steps, self.pipeline.output().version());
             return self.router().call(body, watched);
         }
         let commands = entries.into_iter().map(|entry| match entry? {
             Request::Execute { command, .. } => Ok(command),
             _ => unreachable!("only commands on keys remain"),
         });
-        let (command, shape) = redis::transaction(commands.collect(), watched);
-        self.router().execute(command, shape);
+        let (plan, shape) =
+            redis::transaction(commands.collect(), watched, self.context.server.replica.engine().store().seed());
+        self.router().execute(plan, shape, None);
     }
 
     fn discard(&mut self) {
@@ -245,7 +262,7 @@ impl Connection {
             self.watches.watch(&self.context, &mut self.pipeline, database, keys);
         } else {
             self.watches.refuse(None, keys);
-            self.pipeline.error(self.no_database_error());
+            self.pipeline.error(self.caller().no_database());
         }
     }
 
@@ -303,22 +320,26 @@ impl Connection {
 
     /// Handles `STATEMENT`.
     fn execute_statements(&mut self, text: Bytes, reply: StatementReply) {
-        let Some(database) = self.database() else { return self.pipeline.error(self.no_database_error()) };
+        let Some(database) = self.database() else { return self.pipeline.error(self.caller().no_database()) };
         let statements = match statements::parse(&text, database, self.context.server.max_value_len(), &self.watches) {
             Ok(statements) => statements,
             Err(error) => return self.pipeline.error(error),
         };
-        if let Err(denial) = self.auth.authorize(|| statements.iter().flat_map(Needs::of_statement)) {
-            self.record_denial(&denial);
-            return self.pipeline.error(self.auth.explain(&denial));
-        }
         let needs_empty_queue = reply == StatementReply::Cursor || !statements.iter().all(statements::can_queue);
         if needs_empty_queue && !self.pipeline.is_drained() {
             return self
                 .execute(Request::Connection(ConnectionRequest::Statement { text, reply }, WaitsFor::Everything));
         }
-        if self.context.server.slot_check.is_some() && !self.check_statement_slots(&statements) {
-            return;
+        match self.caller().check_statements(&statements) {
+            Ok(placement) => self.note_placement("statement", placement),
+            Err(Rejection::Denied(denial)) => {
+                self.record_denial(&denial);
+                return self.pipeline.error(self.auth.explain(&denial));
+            }
+            Err(rejection) => {
+                self.pipeline.calls_mut().deny();
+                return self.pipeline.error(rejection);
+            }
         }
         if reply == StatementReply::Cursor {
             return self.open_cursor(&statements);
@@ -396,15 +417,16 @@ impl Connection {
                 self.answer_and_apply(LocalRequest::PubSub(request), Some(&mut prepared))
             }
             OperationResult::Prepared(prepared, pubsub::Next::Exec) => self.exec(Some(*prepared)),
-            OperationResult::Retry(command, shape) => self.router().execute(command, shape),
-            OperationResult::Admitted(command, shape, permit) => {
-                // Others were active during the wait, so the write must not run on this thread.
-                self.context.proxy.record_activity(self.session.id(), false);
-                self.router().write(command, shape, Some(permit));
+            OperationResult::Retry(plan, shape, permit) => {
+                if permit.is_some() {
+                    // Others were active during the wait, so the write must not run on this thread.
+                    self.context.proxy.record_activity(self.session.id(), false);
+                }
+                self.router().execute(plan, shape, permit);
             }
-            OperationResult::WatchedKeyAppeared(command, shape) => {
+            OperationResult::WatchedKeyAppeared(plan, shape) => {
                 self.watches.invalidate();
-                self.router().execute(command, shape);
+                self.router().execute(plan, shape, None);
             }
             OperationResult::Watch(result) => self.watches.finish(pipeline, result),
             OperationResult::Refused(_) if dismisses_worker => self.close(),

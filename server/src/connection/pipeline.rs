@@ -15,24 +15,25 @@ pub(super) mod output;
 use super::ThreadContext;
 use crate::activity::clients::Client;
 use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_OUTPUT, MAX_THREAD_BYTES};
+use crate::gate::{Admitted, Queue, Rejection, Wait};
 use crate::proxy::errors::refusal_text;
 use crate::proxy::redelivery::TakeOutcome;
-use crate::proxy::throttle::{Balance, Demand, Permit};
-use crate::proxy::{Completion, Mailbox, Observer, read_at_current_time};
+use crate::proxy::throttle::Balance;
+use crate::proxy::{Completion, Funding, Mailbox, Observer, Submission, read_at_current_time};
 use crate::redis::{Request, Shape, WaitsFor};
 use crate::resp::{Frame, ReplyWriter};
 use bytes::{Bytes, BytesMut};
 use calls::Calls;
 use consumer::Consumer;
 use operation::{Effect, Operation, OperationResult};
-use output::Output;
+use output::{Ending, Output};
 use skink_engine::command::{
-    Access, Action, Command, CommandError, DeliveryCommand, Estimate, Footprint, MAX_REPLY_LEN, Reply, Size, Stored,
+    Access, Action, CommandError, Cost, DeliveryCommand, Footprint, MAX_REPLY_LEN, Plan, PlannedKey, Reply, Stored,
     StringCommand,
 };
-use skink_engine::key::{Key, ValueType};
+use skink_engine::key::ValueType;
 use skink_engine::position::Instance;
-use skink_replication::batch::admission::Reservation;
+use skink_replication::batch::admission::SmallWrite;
 use skink_replication::batch::round::CallOutcome;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -44,7 +45,7 @@ use std::time::{Duration, Instant};
 
 /// Number of unanswered requests at which the server stops reading from a connection.
 const MAX_QUEUE_LEN: usize = 2048;
-/// The [work](Command::work) of local reads after which a connection yields to the others: a few milliseconds.
+/// The units of work of local reads after which a connection yields to the others: a few milliseconds.
 const MAX_SLICE_WORK: u64 = 16 << 20;
 /// The estimated bytes and work from which a logged command on strings is timed. Timing all of them would add about 4 %
 /// to the instructions of a pipelined `SET`.
@@ -55,7 +56,7 @@ enum Entry {
     /// A command in the replicated log, with the approximate bytes of request and reply.
     Logged { shape: Shape, bytes: usize, access: Access, is_take: bool },
     /// A read that executes when the mailbox reports that it is ready.
-    Read { command: Command, shape: Shape, bytes: usize, freshness: Freshness },
+    Read { plan: Plan, shape: Shape, bytes: usize, freshness: Freshness },
     /// A script call, with the bytes of its request. The queue then has no logged commands or reads.
     Script { bytes: usize, access: Access },
     /// An encoded reply that is queued behind an unanswered request.
@@ -85,22 +86,6 @@ enum LocalRead {
     TooLong,
 }
 
-/// Bytes by which writes may have grown values since the queue was last empty.
-#[derive(Default, Clone, Copy)]
-struct Growth {
-    total: usize,
-    /// The largest growth by a single write.
-    largest: usize,
-}
-
-/// What is known about a write that has been admitted.
-pub(super) struct Admitted {
-    /// Its [size](Command::size).
-    pub(super) size: usize,
-    pub(super) estimate: Estimate,
-    pub(super) reservation: Reservation,
-}
-
 /// The operation of a search, which may take so long that its client leaves.
 #[derive(Clone, Copy)]
 pub(super) struct RunningSearch {
@@ -120,7 +105,6 @@ pub(crate) struct Pipeline {
     script_calls: usize,
     /// Total bytes of the entries in `queue`.
     queued_bytes: usize,
-    growth: Growth,
     balance: Balance,
     /// The work of local reads since the connection last yielded because of it.
     work: u64,
@@ -133,11 +117,12 @@ pub(crate) struct Pipeline {
     /// What replaces the newest request if that fails. No later request starts before that is known.
     fallback: Option<Operation>,
     /// The next request, if it must wait until `queue` is empty.
-    deferred: Option<Request>,
+    deferred: Option<Request<Plan>>,
     output: Output,
     calls: Calls,
     consumer: Consumer,
-    has_answered_with_array: bool,
+    /// How the request that was answered last has ended.
+    last_ending: Ending,
     /// The errors of writes that have exceeded a limit, until they are reported.
     exceeded_limits: Vec<CommandError>,
 }
@@ -150,7 +135,6 @@ impl Pipeline {
             logged: 0,
             script_calls: 0,
             queued_bytes: 0,
-            growth: Growth::default(),
             balance: Balance::default(),
             work: 0,
             operation: None,
@@ -158,7 +142,7 @@ impl Pipeline {
             search: None,
             fallback: None,
             deferred: None,
-            has_answered_with_array: false,
+            last_ending: Ending::Other,
             exceeded_limits: Vec::new(),
             output: Output::new(Rc::clone(&context), Arc::clone(&client)),
             consumer: Consumer::new(Rc::clone(&context), client.id()),
@@ -196,12 +180,12 @@ impl Pipeline {
             self.output.end_blocking();
             self.calls.place(0);
         }
+        let (ending, is_suppressed) = (self.output.ending(), self.calls.is_oldest_silent());
         let (reply, lookups) = self.output.take_written(reply_start);
         lookups.add_to(&self.context.counters);
-        let is_suppressed = self.calls.suppresses(reply);
         // An operation still owes the reply of the request that started it.
         if self.operation.is_none() {
-            self.has_answered_with_array = matches!(reply, [b'*', b'0'..=b'9', ..]);
+            self.last_ending = ending;
             self.calls.finish(reply);
         }
         if is_suppressed {
@@ -211,20 +195,18 @@ impl Pipeline {
         }
     }
 
-    /// Withdraws the reply at `reply_start` and starts the fallback, if that reply is an error that calls for it.
+    /// Withdraws the reply at `reply_start` and starts the fallback, if the request was too large.
     #[cold]
     fn settle_fallback(&mut self, reply_start: usize) {
-        let (reply, _) = self.output.take_written(reply_start);
-        let has_failed = reply.starts_with(b"-ERR ") || reply.starts_with(b"-DISKFULL ");
-        if let Some(fallback) = self.fallback.take().filter(|_| has_failed) {
+        if let Some(fallback) = self.fallback.take().filter(|_| self.output.ending() == Ending::TooLarge) {
             self.output.truncate(reply_start);
             self.start_with_effect(fallback, Effect::Uncertain);
         }
     }
 
-    /// Returns whether the latest reply is an array, which is how `EXEC` tells the client that it has committed.
-    pub(super) fn has_answered_with_array(&self) -> bool {
-        self.has_answered_with_array
+    /// Returns whether the latest reply has told the client that its transaction has committed.
+    pub(super) fn has_committed(&self) -> bool {
+        self.last_ending == Ending::Committed
     }
 
     pub(super) fn take_exceeded_limit(&mut self) -> Option<CommandError> {
@@ -264,6 +246,19 @@ impl Pipeline {
         self.logged > 0
     }
 
+    /// Returns what is unanswered, for the gate.
+    pub(super) fn queue(&self) -> Queue {
+        match (self.has_logged_commands(), self.is_drained()) {
+            (true, _) => Queue::Logged,
+            (false, true) => Queue::Empty,
+            (false, false) => Queue::Local,
+        }
+    }
+
+    pub(super) fn balance_mut(&mut self) -> &mut Balance {
+        &mut self.balance
+    }
+
     /// Returns the number of unanswered script calls.
     pub(super) fn script_calls(&self) -> usize {
         self.script_calls
@@ -297,13 +292,16 @@ impl Pipeline {
     }
 
     /// Answers the oldest script call. The reply is already in memory, so it does not wait for capacity.
-    pub(super) fn answer_script_call(&mut self, outcome: CallOutcome, run_time: Option<Duration>) {
+    pub(super) fn answer_script_call(&mut self, outcome: CallOutcome, is_commit: bool, run_time: Option<Duration>) {
         while self.answer_oldest() {}
         let Some(Entry::Script { bytes, access }) = self.queue.pop_front() else { unreachable!("a call is queued") };
         self.script_calls -= 1;
         self.queued_bytes -= bytes;
         let reply_start = self.output.len();
-        self.output.write_outcome(outcome, access, |output, reply| output.write_encoded(&reply));
+        self.output.write_outcome(outcome, access, |output, reply| {
+            output.set_ending(if is_commit { Ending::Committed } else { Ending::Other });
+            output.write_encoded(&reply)
+        });
         self.output.update_charge();
         self.calls.add_own_time(run_time);
         self.calls.advance();
@@ -311,9 +309,9 @@ impl Pipeline {
     }
 
     /// Returns whether a command is far from the time and reply limits of a script call.
-    pub(super) fn is_cheap(&self, command: &Command) -> bool {
-        let estimate @ Estimate { work, reply_bytes, rewritten_bytes, .. } = self.estimate(command);
-        work as usize + reply_bytes + rewritten_bytes + command.size() <= MAX_OUTPUT && !estimate.may_have_long_reply()
+    pub(super) fn is_cheap(&self, plan: &Plan) -> bool {
+        let cost = self.cost(plan);
+        cost.weight() as usize + cost.reply_bytes + plan.size() <= MAX_OUTPUT && !cost.may_have_long_reply()
     }
 
     /// Returns whether another request may start.
@@ -347,7 +345,7 @@ impl Pipeline {
     }
 
     /// Keeps `request`, and so blocks later ones, until the queue is empty.
-    pub(super) fn defer(&mut self, request: Request) {
+    pub(super) fn defer(&mut self, request: Request<Plan>) {
         self.deferred = Some(request);
     }
 
@@ -355,7 +353,7 @@ impl Pipeline {
         self.deferred.is_some()
     }
 
-    pub(super) fn take_deferred(&mut self) -> Option<Request> {
+    pub(super) fn take_deferred(&mut self) -> Option<Request<Plan>> {
         self.deferred.take()
     }
 
@@ -387,17 +385,12 @@ impl Pipeline {
         self.fallback = operation;
     }
 
-    /// Starts the operation that a write must wait for, or defers the write if earlier requests are unanswered.
-    pub(super) fn hold_back(
-        &mut self,
-        command: Command,
-        shape: Shape,
-        wait: impl FnOnce(&Rc<ThreadContext>, Command, Shape) -> Operation,
-    ) {
+    /// Makes a command wait, first for the earlier requests and then for `reason`. It then passes the gate again.
+    pub(super) fn hold_back(&mut self, reason: Wait, plan: Plan, shape: Shape) {
         if self.is_drained() {
-            self.start(wait(&self.context, command, shape));
+            self.start(operation::wait(&self.context, reason, plan, shape));
         } else {
-            self.defer(Request::Execute { command, shape });
+            self.defer(Request::Execute { command: plan, shape });
         }
     }
 
@@ -439,113 +432,105 @@ impl Pipeline {
         self.error(error);
     }
 
+    /// Answers a command that the gate has refused.
+    pub(super) fn reject(&mut self, rejection: &Rejection) {
+        if rejection.is_for_size() && self.is_drained() {
+            self.output.set_ending(Ending::TooLarge);
+        }
+        self.error(rejection);
+    }
+
     pub(super) fn frame(&mut self, frame: &Frame) {
         self.reply(|writer| frame.write(writer));
     }
 
-    /// Sends a write through the replicated log. If it needs a permit and none is available, it waits for one and is
-    /// then routed again.
+    /// Sends a small write through the replicated log.
+    #[inline]
+    pub(super) fn submit_small_write(&mut self, plan: Plan, shape: Shape, write: SmallWrite) {
+        let (bytes, stopwatch) = (plan.size(), plan.command().reaches_nodes().then(|| self.calls.stopwatch()));
+        self.enqueue(Entry::Logged { shape, bytes, access: Access::Write, is_take: false }, bytes);
+        self.context
+            .proxy
+            .submit(Submission::new(plan, bytes, Funding::Credit(write)).timed_by(stopwatch), &self.mailbox);
+    }
+
+    /// Sends any other write through the replicated log.
     pub(super) fn submit_write(
         &mut self,
-        Admitted { size, estimate, reservation }: Admitted,
-        command: Command,
+        mut plan: Plan,
         shape: Shape,
-        mut permit: Option<Permit>,
-        observer: Option<Observer>,
+        admitted: Admitted,
+        mut observer: Option<Observer>,
     ) {
-        let server = &self.context.server;
-        let weight = estimate.rewritten_bytes as u64 + estimate.work;
-        if permit.is_none()
-            && let Some(due) = self.balance.charge(size as u64, weight, Instant::now)
-        {
-            let demand = Demand { weight: due, rewritten: estimate.rewritten_bytes as u64 };
-            permit = server.throttle.try_admit(demand, server.cluster_debt());
-            if permit.is_none() {
-                return self.hold_back(command, shape, |context, command, shape| {
-                    operation::await_permit(context, demand, command, shape)
-                });
-            }
-        }
-        self.submit(size, estimate, command, shape, Access::Write);
-        self.context.proxy.reserve_last(reservation);
+        let Admitted { cost, reservation, permit } = admitted;
         if let Some(permit) = permit {
-            self.balance = Balance::default();
             // The observer holds the permit, so its release does not depend on the client staying or reading.
-            self.context.proxy.observe_last(Box::new(move |outcome| {
+            observer = Some(Box::new(move |outcome| {
                 drop(permit);
-                if let Some(observer) = observer {
-                    observer(outcome);
-                }
+                observer.into_iter().for_each(|observer| observer(outcome));
             }));
-        } else if let Some(observer) = observer {
-            self.context.proxy.observe_last(observer);
         }
+        if let Action::Delivery(DeliveryCommand::Take { .. }) = plan.command().action {
+            let mut command = plan.into_command();
+            if let Action::Delivery(DeliveryCommand::Take { slot, .. }) = &mut command.action {
+                *slot = self.consumer.begin_take();
+            }
+            plan = self.context.plan(command);
+        }
+        self.submit(plan, shape, &cost, Funding::Reserved(Box::new(reservation)), observer);
     }
 
     /// Sends a read through the replicated log, behind the unanswered writes. Replies are limited there, and the read
     /// cannot be repeated once later writes have followed it. If its reply may be long, it is therefore deferred.
-    pub(super) fn submit_logged_read(&mut self, command: Command, shape: Shape) {
-        let estimate = self.estimate(&command);
-        if estimate.may_have_long_reply() {
-            return self.defer(Request::Execute { command, shape });
+    pub(super) fn submit_logged_read(&mut self, plan: Plan, shape: Shape) {
+        let cost = self.cost(&plan);
+        if cost.may_have_long_reply() {
+            return self.hold_back(Wait::EarlierRequests, plan, shape);
         }
-        self.submit(command.size(), estimate, command, shape, Access::Read);
+        self.submit(plan, shape, &cost, Funding::None, None);
     }
 
-    /// Estimates what a command makes each replica examine and write, and its reply, which can far exceed its own size.
-    /// That depends on how pending writes grow the values.
-    pub(super) fn estimate(&self, command: &Command) -> Estimate {
-        let engine = self.context.server.replica.engine();
-        command.estimate(&|key| {
-            let size = engine.store().size_of(key);
-            Size { value_len: size.value_len.max(self.growth.largest), ..size }
-        })
+    fn cost(&self, plan: &Plan) -> Cost {
+        self.context.proxy.estimate(plan).0
     }
 
     /// Passes a command to the proxy, behind the connection's earlier ones.
-    fn submit(&mut self, size: usize, estimate: Estimate, mut command: Command, shape: Shape, access: Access) {
-        let Growth { total, largest } = self.growth;
-        let reply = (total - largest).saturating_mul(estimate.returned_values).saturating_add(estimate.reply_bytes);
+    fn submit(&mut self, plan: Plan, shape: Shape, cost: &Cost, funding: Funding, observer: Option<Observer>) {
         // Later requests wait for a large collection to be renamed, because its new key does not show its size before.
-        let moved = estimate.moved_bytes.min(MAX_CONNECTION_BYTES);
-        let bytes = size + estimate.rewritten_bytes + moved + estimate.work as usize + reply.min(MAX_REPLY_LEN);
-        if access == Access::Write {
-            let growth = size + estimate.growth_bytes;
-            self.growth = Growth { total: total.saturating_add(growth), largest: largest.max(growth) };
-        }
+        let bytes =
+            plan.size() + cost.weight() as usize + cost.reply_bytes + cost.moved_bytes.min(MAX_CONNECTION_BYTES);
+        let access = if plan.is_read_only() { Access::Read } else { Access::Write };
+        let is_take = matches!(plan.command().action, Action::Delivery(DeliveryCommand::Take { .. }));
+        self.enqueue(Entry::Logged { shape, bytes, access, is_take }, bytes);
+        // What a command does to a collection cannot be foreseen. Short strings are not worth two clock reads.
+        let may_be_slow =
+            plan.command().reaches_nodes() || bytes >= MIN_TIMED_BYTES || plan.footprint() == Footprint::Everything;
+        let submission = Submission::new(plan, bytes, funding).observed_by(observer);
+        self.context.proxy.submit(submission.timed_by(may_be_slow.then(|| self.calls.stopwatch())), &self.mailbox);
+    }
+
+    #[inline]
+    fn enqueue(&mut self, logged: Entry, bytes: usize) {
         self.queued_bytes += bytes;
         self.logged += 1;
-        let mut is_take = false;
-        if let Action::Delivery(DeliveryCommand::Take { slot, .. }) = &mut command.action {
-            *slot = self.consumer.begin_take();
-            is_take = true;
-        }
-        self.queue.push_back(Entry::Logged { shape, bytes, access, is_take });
-        // What a command does to a collection cannot be foreseen. Short strings are not worth two clock reads.
-        let may_be_slow = command.reaches_nodes()
-            || bytes >= MIN_TIMED_BYTES
-            || command.footprint(&mut |_, _| ()) == Footprint::Everything;
-        self.context.proxy.submit(command, access == Access::Write, size, bytes, &self.mailbox);
-        if may_be_slow {
-            self.context.proxy.time_last(self.calls.stopwatch());
-        }
+        self.queue.push_back(logged);
     }
 
     /// Queues a read behind the proxy's read barrier. No logged command may be unanswered.
-    pub(super) fn submit_read(&mut self, command: Command, shape: Shape, freshness: Freshness) {
-        let bytes = command.size();
+    pub(super) fn submit_read(&mut self, plan: Plan, shape: Shape, freshness: Freshness) {
+        let bytes = plan.size();
         self.queued_bytes += bytes;
-        self.context.proxy.submit_read(&command, bytes, freshness != Freshness::ReadIndex, &self.mailbox);
-        self.queue.push_back(Entry::Read { command, shape, bytes, freshness });
+        self.context.proxy.submit_read(&plan, bytes, freshness != Freshness::ReadIndex, &self.mailbox);
+        self.queue.push_back(Entry::Read { plan, shape, bytes, freshness });
     }
 
     /// Serves a read from the local state, without a barrier. The queue must be empty. Returns `false`, having written
     /// nothing, if the read may have seen the partial results of running workers.
-    pub(super) fn try_read(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> bool {
+    pub(super) fn try_read(&mut self, plan: &Plan, shape: &Shape, freshness: Freshness) -> bool {
         let (start, before) = (self.output.len(), self.context.server.replica.time_slices().map(|turns| turns.look()));
-        let outcome = self.read_local(command, shape, freshness);
+        let outcome = self.read_local(plan, shape, freshness);
         let LocalRead::Answered(newest) = outcome else {
-            self.repeat_read(outcome, command.clone(), shape.clone(), freshness);
+            self.repeat_read(outcome, plan.clone(), shape.clone(), freshness);
             return true;
         };
         let turns = self.context.server.replica.time_slices();
@@ -556,13 +541,14 @@ impl Pipeline {
         is_consistent
     }
 
-    fn read_local(&mut self, command: &Command, shape: &Shape, freshness: Freshness) -> LocalRead {
+    fn read_local(&mut self, plan: &Plan, shape: &Shape, freshness: Freshness) -> LocalRead {
         let (replica, output) = (&self.context.server.replica, &mut self.output);
         let (engine, start, is_stale) = (replica.engine(), output.len(), freshness == Freshness::Stale);
-        self.work += command.work(&|key| engine.store().size_of(key));
+        self.work += engine.store().read_work(plan);
         let result = read_at_current_time(replica, is_stale, self.mailbox.settled_ms(), |time| {
             // GET copies a plain string from the segment straight into the output.
-            if let (Action::String(StringCommand::Read { key }), Shape::Plain) = (&command.action, shape)
+            if let (Action::String(StringCommand::Read { .. }), Shape::Plain) = (&plan.command().action, shape)
+                && let Some(PlannedKey { key, hash, .. }) = plan.keys().next()
                 && engine.store().check_active().is_ok()
             {
                 let copy = |stored: Option<Stored<'_>>| match stored {
@@ -573,13 +559,11 @@ impl Pipeline {
                         ControlFlow::Break(Some(LocalRead::Answered(stored.map(|stored| stored.revision.instance()))))
                     }
                 };
-                if let ControlFlow::Break(answer) =
-                    engine.store().read(Key::new(command.database, key), time.settled_ms, copy)?
-                {
+                if let ControlFlow::Break(answer) = engine.store().read_hashed(key, hash, time.settled_ms, copy)? {
                     return Ok(answer);
                 }
             }
-            Ok(engine.store().read_local(command, time)?.map(|reply| {
+            Ok(engine.store().read_plan(plan, time)?.map(|reply| {
                 if reply.is_too_long() {
                     return LocalRead::TooLong;
                 }
@@ -599,14 +583,14 @@ impl Pipeline {
     /// whether an in-flight write still sees a key that has just expired. If its reply is long, it runs on a pinned cut
     /// instead. Later reads must not see an older state, so they are reissued afterwards.
     #[cold]
-    fn repeat_read(&mut self, outcome: LocalRead, command: Command, shape: Shape, freshness: Freshness) {
+    fn repeat_read(&mut self, outcome: LocalRead, plan: Plan, shape: Shape, freshness: Freshness) {
         self.mailbox.invalidate_reads();
         let is_stale = freshness == Freshness::Stale;
-        let is_long = outcome == LocalRead::TooLong || self.estimate(&command).reply_bytes >= MAX_REPLY_LEN;
+        let is_long = outcome == LocalRead::TooLong || self.cost(&plan).reply_bytes >= MAX_REPLY_LEN;
         let stopwatch = self.calls.oldest_stopwatch();
         self.operation = Some(match is_long {
-            true => operation::read_pinned(&self.context, command, shape, is_stale, stopwatch),
-            false => operation::read_through_log(&self.context, &self.mailbox, command, shape, stopwatch),
+            true => operation::read_pinned(&self.context, plan, shape, is_stale, stopwatch),
+            false => operation::read_through_log(&self.context, &self.mailbox, plan, shape, stopwatch),
         });
         self.effect = Effect::None;
     }
@@ -616,9 +600,6 @@ impl Pipeline {
         let end = self.output.len() + MAX_OUTPUT;
         self.calls.forget_time();
         while self.output.len() < end && !self.is_slice_over() && self.can_answer() && self.answer_oldest() {}
-        if self.is_drained() {
-            self.growth = Growth::default();
-        }
         self.output.update_charge();
         if self.can_answer() {
             self.context.proxy.schedule_reads(&self.mailbox);
@@ -652,30 +633,28 @@ impl Pipeline {
                 self.output.write_logged(replica, result, &shape, access);
                 if let Some(mut outcome) = take {
                     // The output replaces a reply for which it has no memory.
-                    if outcome == TakeOutcome::Element && self.output.is_error_at(reply_start) {
+                    if outcome == TakeOutcome::Element && self.output.ending() == Ending::ReplyLost {
                         outcome = TakeOutcome::Uncertain;
                     }
                     self.consumer.finish_take(outcome, self.output.end());
                 }
                 self.logged -= 1;
             }
-            (Some(Entry::Read { command, shape, freshness, .. }), Some(Completion::ReadReady(Ok(_view)))) => {
+            (Some(Entry::Read { plan, shape, freshness, .. }), Some(Completion::ReadReady(Ok(_view)))) => {
                 let began = self.calls.now();
-                let outcome = self.read_local(&command, &shape, freshness);
+                let outcome = self.read_local(&plan, &shape, freshness);
                 if !matches!(outcome, LocalRead::Answered(_)) {
-                    self.repeat_read(outcome, command, shape, freshness);
+                    self.repeat_read(outcome, plan, shape, freshness);
                 }
                 self.calls.end_execution(began);
             }
-            (Some(Entry::Read { command, shape, freshness, .. }), Some(Completion::Read(result, _charge))) => {
-                match result.transpose() {
-                    Some(Ok(reply)) if reply.is_too_long() => {
-                        self.repeat_read(LocalRead::TooLong, command, shape, freshness)
-                    }
-                    Some(result) => self.output.write_read(replica, result, &shape),
-                    None => self.repeat_read(LocalRead::NeedsLog, command, shape, freshness),
-                }
-            }
+            (Some(Entry::Read { plan, shape, freshness, .. }), Some(Completion::Read(result, _charge))) => match result
+                .transpose()
+            {
+                Some(Ok(reply)) if reply.is_too_long() => self.repeat_read(LocalRead::TooLong, plan, shape, freshness),
+                Some(result) => self.output.write_read(replica, result, &shape),
+                None => self.repeat_read(LocalRead::NeedsLog, plan, shape, freshness),
+            },
             (Some(Entry::Read { .. }), Some(Completion::ReadReady(Err(refusal)))) => {
                 self.output.writer().error(refusal_text(&refusal));
             }
@@ -689,9 +668,7 @@ impl Pipeline {
 
     fn retry_reads(&self) {
         let reads = self.queue.iter().filter_map(|entry| match entry {
-            Entry::Read { command, bytes, freshness, .. } => {
-                Some((command, *bytes, *freshness != Freshness::ReadIndex))
-            }
+            Entry::Read { plan, bytes, freshness, .. } => Some((plan, *bytes, *freshness != Freshness::ReadIndex)),
             _ => None,
         });
         self.context.proxy.retry_reads(reads, &self.mailbox);

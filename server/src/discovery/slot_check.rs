@@ -15,7 +15,7 @@ use crate::util::log_limiter::LogLimiter;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::family::sort::Lookup;
-use skink_engine::command::{Action, Command, Keys};
+use skink_engine::command::{Action, Command, KeyspaceCommand, Plan};
 use skink_engine::key::Space;
 use skink_engine::key::slot::{Slot, SlotSet, hash_tag};
 use std::fmt::Display;
@@ -69,17 +69,30 @@ impl Slots {
 
 /// Why no shard serves a request. It is displayed as the error reply. Its encoding is part of the peer protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[error("{} {}", if *self == Violation::CrossSlot { "CROSSSLOT" } else { "ERR" }, self.reason())]
 pub(crate) enum Violation {
-    #[error("CROSSSLOT Keys in request don't hash to the same slot")]
     CrossSlot,
-    #[error("ERR PUBLISH would not reach the subscribers of other shards; use SPUBLISH and SSUBSCRIBE")]
     Publish,
-    #[error("ERR DB index is out of range")]
     OtherDatabase,
-    #[error("ERR BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.")]
     SortBy,
-    #[error("ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots.")]
     SortGet,
+}
+
+impl Violation {
+    /// Returns the reply without its error code.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::CrossSlot => "Keys in request don't hash to the same slot",
+            Self::Publish => "PUBLISH would not reach the subscribers of other shards; use SPUBLISH and SSUBSCRIBE",
+            Self::OtherDatabase => "DB index is out of range",
+            Self::SortBy => {
+                "BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+            }
+            Self::SortGet => {
+                "GET option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+            }
+        }
+    }
 }
 
 /// What a request touches.
@@ -98,10 +111,10 @@ impl From<Slots> for Reach {
 
 impl Reach {
     /// Returns the reach of a request, without that of its statements, its queued commands or its script's commands.
-    pub(crate) fn of_request(spec: &CommandSpec, request: &Request) -> Reach {
+    pub(crate) fn of_request(spec: &CommandSpec, request: &Request<Plan>) -> Reach {
         let named = Reach::from(Slots::of(Needs::of_request(spec, request).named_keys()));
         named.and(match request {
-            Request::Execute { command, .. } => Reach::besides_keys(command),
+            Request::Execute { command, .. } => Reach::besides_keys(command.command()),
             Request::Script { database, .. } => Reach::of_database(*database),
             Request::Connection(ConnectionRequest::Local(LocalRequest::Select(database)), _) => {
                 Reach::of_database(*database)
@@ -141,22 +154,19 @@ impl Reach {
 
     /// Returns what a command touches besides the keys that it names.
     fn besides_keys(command: &Command) -> Reach {
-        let of_part = |(part, keys): (&Command, Keys<'_>)| match (&part.action, keys) {
-            (Action::Publish(message), _) if message.is_sharded => Slots::of([&message.channel]).into(),
-            (Action::Publish(_), _) => Reach::violating(Violation::Publish),
-            (Action::Sort(sort), _) if leaves_slot(&sort.by, &sort.key) => Reach::violating(Violation::SortBy),
-            (Action::Sort(sort), _) if sort.get.iter().any(|get| leaves_slot(get, &sort.key)) => {
+        let of_part = |part: &Command| match &part.action {
+            Action::Publish(message) if message.is_sharded => Slots::of([&message.channel]).into(),
+            Action::Publish(_) => Reach::violating(Violation::Publish),
+            Action::Sort(sort) if leaves_slot(&sort.by, &sort.key) => Reach::violating(Violation::SortBy),
+            Action::Sort(sort) if sort.get.iter().any(|get| leaves_slot(get, &sort.key)) => {
                 Reach::violating(Violation::SortGet)
             }
-            (Action::Sort(_), _) => Reach::of_database(part.database),
-            (_, Keys::Indirect { .. }) => Reach::violating(Violation::CrossSlot),
-            (_, Keys::Transfer { database: Some(other), .. }) if other != part.database => {
-                Reach::violating(Violation::OtherDatabase)
-            }
+            Action::Keyspace(
+                KeyspaceCommand::Copy { database: Some(other), .. } | KeyspaceCommand::Move { database: other, .. },
+            ) if *other != part.database => Reach::violating(Violation::OtherDatabase),
             _ => Reach::of_database(part.database),
         };
-        let parts = command.parts().iter().zip(command.descriptions().map(|description| description.keys));
-        parts.map(of_part).fold(Reach::default(), Reach::and)
+        command.parts().iter().map(of_part).fold(Reach::default(), Reach::and)
     }
 
     fn of_database(database: Space) -> Reach {

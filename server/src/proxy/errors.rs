@@ -4,19 +4,24 @@ use skink_engine::command::CommandError;
 use skink_engine::error::Fault;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
-use skink_replication::types::alarm::Alarm;
+use thiserror::Error;
 
-/// Checks a write against the replica's clock. The error is the reply.
-pub(crate) fn check_clock(replica: &Replica, sets_expiry: bool) -> Result<(), String> {
-    if sets_expiry && let Err(ahead) = replica.admit_expiry() {
-        return Err(format!("CLOCKAHEAD nothing was executed: {ahead}; {}", Alarm::ClockAhead.action()));
-    }
-    Ok(())
+/// Why a step of a request has failed. It is displayed as the error reply.
+#[derive(Debug, Error)]
+pub(crate) enum StepError {
+    #[error("{}", command_error_text(.0))]
+    Command(#[from] CommandError),
+    #[error("{}", write_error_text(.0))]
+    Write(#[from] WriteError),
+    /// A read has failed. Holds the result of [`report_fault`].
+    #[error("{0}")]
+    Read(String),
 }
 
-/// Checks that the cluster serves data requests, as far as this replica knows. The error is the reply.
-pub(crate) fn check_active(replica: &Replica) -> Result<(), String> {
-    replica.engine().store().check_active().map_err(|error| command_error_text(&error))
+impl From<Refusal> for StepError {
+    fn from(refusal: Refusal) -> StepError {
+        StepError::Write(refusal.into())
+    }
 }
 
 /// The error reply for a command that has failed.
@@ -59,7 +64,7 @@ pub(crate) fn refusal_text(refusal: &Refusal) -> String {
         Refusal::DiskFull(_) => "DISKFULL",
         Refusal::NoMajority(_) => "CLUSTERDOWN",
         Refusal::Unavailable(_) | Refusal::ShuttingDown => "TRYAGAIN",
-        Refusal::Rejected(_) | Refusal::ScriptAborted { .. } => "ERR",
+        Refusal::Rejected(_) | Refusal::ScriptAborted { .. } | Refusal::Killed(_) => "ERR",
     };
     format!("{code} {refusal}")
 }

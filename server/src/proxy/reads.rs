@@ -10,10 +10,10 @@
 
 use super::overlap::Overlap;
 use super::reply_memory::{InlineReads, UnitReplies};
-use super::{Completion, Mailbox, Outcome, Proxy, reply_memory};
+use super::{Completion, Funding, Mailbox, Outcome, Proxy, Submission, reply_memory};
 use skink_engine::command::KeyspaceCommand;
 use skink_engine::command::ReadTime;
-use skink_engine::command::{Command, MAX_REPLY_LEN, Reply};
+use skink_engine::command::{MAX_REPLY_LEN, Plan, Reply};
 use skink_engine::error::Fault;
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
@@ -56,7 +56,7 @@ pub fn read_at_current_time<T>(
 
 /// A read that is not in a read batch yet.
 struct PendingRead {
-    command: Command,
+    plan: Plan,
     touches: ReadSet,
     /// The position of its reply in the mailbox.
     position: u64,
@@ -184,7 +184,7 @@ impl Units {
                 ReadSet::Everything => touches = Some(ReadSet::Everything),
             }
             reads.push((read.position, read.bytes));
-            commands.push((read.command, read.position));
+            commands.push((read.plan, read.position));
         }
         if reads.len() > 1 {
             keys.sort_unstable();
@@ -199,26 +199,24 @@ impl Units {
 impl Proxy {
     /// Queues a read of a connection with no write in flight; the mailbox later reports that it is ready. `bytes` is
     /// its size. `allows_stale` means that the local state may serve it without consulting other replicas.
-    pub fn submit_read(&self, command: &Command, bytes: usize, allows_stale: bool, mailbox: &Rc<Mailbox>) {
-        let pending = self.pending_read(command, bytes, allows_stale, mailbox.reserve());
+    pub fn submit_read(&self, plan: &Plan, bytes: usize, allows_stale: bool, mailbox: &Rc<Mailbox>) {
+        let pending = self.pending_read(plan, bytes, allows_stale, mailbox.reserve());
         mailbox.reads.pending.borrow_mut().push_back(pending);
         self.schedule_reads(mailbox);
     }
 
     /// Advances the ordered time to the present, with a read through the log that has no keys and so blocks nothing.
     pub async fn advance_time(&self) -> Result<(), Refusal> {
-        self.read_through_log(KeyspaceCommand::Exists { keys: Vec::new() }.into(), &Mailbox::default()).await.map(drop)
+        let no_keys = self.replica.engine().store().plan(KeyspaceCommand::Exists { keys: Vec::new() }.into());
+        self.read_through_log(no_keys, &Mailbox::default()).await.map(drop)
     }
 
     /// Executes a read through the replicated log, which advances the ordered time to the present. That time is
     /// recorded in `owner`, for which no other read may be issued until this one returns.
-    pub async fn read_through_log(&self, command: Command, owner: &Mailbox) -> Result<Reply, Refusal> {
+    pub async fn read_through_log(&self, plan: Plan, owner: &Mailbox) -> Result<Reply, Refusal> {
         let now_ms = self.replica.read_time().now_ms;
-        let estimate = command.estimate(&|key| self.replica.engine().store().size_of(key));
-        let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
-        self.submit(command, false, size, (size + estimate.reply_bytes).min(MAX_REPLY_LEN), &mailbox);
-        std::future::poll_fn(|context| mailbox.poll(context)).await;
-        let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+        let bytes = (plan.size() + self.estimate(&plan).0.reply_bytes).min(MAX_REPLY_LEN);
+        let result = self.execute(Submission::new(plan, bytes, Funding::None)).await;
         // The cluster time may have been set back meanwhile, so cap it at the ordered time.
         let settled_ms = now_ms.min(self.replica.order_time_ms());
         result.map_err(WriteError::for_read).inspect(|_| owner.account.settled_ms.store(settled_ms, Ordering::Relaxed))
@@ -239,10 +237,9 @@ impl Proxy {
     }
 
     /// Reissues the leading reads that are marked for retry. `reads` yields all pending reads of the connection.
-    pub fn retry_reads<'a>(&self, reads: impl Iterator<Item = (&'a Command, usize, bool)>, mailbox: &Rc<Mailbox>) {
+    pub fn retry_reads<'a>(&self, reads: impl Iterator<Item = (&'a Plan, usize, bool)>, mailbox: &Rc<Mailbox>) {
         let reads = reads.take(mailbox.take_retries()).zip(mailbox.taken()..);
-        let pending =
-            |((command, bytes, allows_stale), position)| self.pending_read(command, bytes, allows_stale, position);
+        let pending = |((plan, bytes, allows_stale), position)| self.pending_read(plan, bytes, allows_stale, position);
         let unit = reads.map(pending).collect();
         self.state.borrow_mut().reads.retries.push((Rc::clone(mailbox), unit));
         self.has_pending.notify_one();
@@ -254,11 +251,9 @@ impl Proxy {
         self.state.borrow_mut().bytes -= bytes;
     }
 
-    fn pending_read(&self, command: &Command, bytes: usize, allows_stale: bool, position: u64) -> PendingRead {
+    fn pending_read(&self, plan: &Plan, bytes: usize, allows_stale: bool, position: u64) -> PendingRead {
         self.state.borrow_mut().bytes += bytes;
-        let engine = self.replica.engine();
-        let touches = ReadSet::of(command, |key| engine.store().hash(key));
-        PendingRead { command: command.clone(), touches, position, bytes, allows_stale }
+        PendingRead { plan: plan.clone(), touches: ReadSet::of(plan), position, bytes, allows_stale }
     }
 
     /// Issues the queued reads.
@@ -306,10 +301,10 @@ impl Proxy {
                 (Ok(view), Some(replica)) if view.is_immediate() => {
                     // In a cluster, only stale reads are served without consulting other replicas.
                     let is_stale = allows_stale && replica.is_clustered();
-                    let work_of = |command: &Command| command.work(&|key| replica.engine().store().size_of(key));
-                    reply_memory::execute(&inline, &ready, &held, work_of, |command, settled_ms| {
+                    let work_of = |plan: &Plan| replica.engine().store().read_work(plan);
+                    reply_memory::execute(&inline, &ready, &held, work_of, |plan, settled_ms| {
                         read_at_current_time(&replica, is_stale, settled_ms, |time| {
-                            view.read_local(replica.engine(), command, time)
+                            view.read_local(replica.engine(), plan, time)
                         })
                     })
                 }

@@ -11,7 +11,7 @@
 
 use super::Completion;
 use crate::config::sizes::{MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES};
-use skink_engine::command::{Command, CommandError, Reply};
+use skink_engine::command::{CommandError, Plan, Reply};
 use skink_engine::error::Fault;
 use skink_replication::node::ReadyReads;
 use smallvec::SmallVec;
@@ -38,7 +38,7 @@ pub(super) struct ReplyAccount {
 /// Consecutive reads of one connection that may have to execute inside the callback.
 pub(super) struct InlineReads {
     /// Each read with its reply's position in the mailbox.
-    pub(super) commands: SmallVec<[(Command, u64); 1]>,
+    pub(super) commands: SmallVec<[(Plan, u64); 1]>,
     pub(super) account: Arc<ReplyAccount>,
 }
 
@@ -85,13 +85,13 @@ pub(super) type UnitReplies = (usize, Vec<(Result<Option<Reply>, Fault>, Charge)
 
 /// Executes the ready reads that fit the memory budget. After skipping a read it skips the rest of that connection,
 /// whose results would otherwise be older than an earlier reply. `thread` counts the bytes of all connections of the IO
-/// thread. `work_of` estimates a read's [work](Command::work).
+/// thread. `work_of` estimates a read's units of work.
 pub(super) fn execute(
     units: &[InlineReads],
     ready: &ReadyReads,
     thread: &Arc<AtomicUsize>,
-    work_of: impl Fn(&Command) -> u64,
-    mut execute: impl FnMut(&Command, u64) -> Result<Option<Reply>, Fault>,
+    work_of: impl Fn(&Plan) -> u64,
+    mut execute: impl FnMut(&Plan, u64) -> Result<Option<Reply>, Fault>,
 ) -> Vec<UnitReplies> {
     let passing: &mut dyn Iterator<Item = usize> = match ready {
         ReadyReads::Rest => &mut (0..units.len()),
@@ -128,7 +128,8 @@ mod tests {
         Completion, InlineReads, MAX_CALLBACK_BYTES, MAX_CONNECTION_BYTES, MAX_HELD_BYTES, MAX_THREAD_BYTES,
         ReplyAccount, UnitReplies,
     };
-    use skink_engine::command::{Command, Reply, StringCommand};
+    use skink_engine::command::{Plan, Reply, StringCommand};
+    use skink_engine::testing::plan;
     use skink_replication::node::ReadyReads;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -136,7 +137,7 @@ mod tests {
     const LEN: usize = 1 << 20;
 
     fn unit(account: &Arc<ReplyAccount>, positions: std::ops::Range<u64>) -> InlineReads {
-        let read = |position| (Command::from(StringCommand::Read { key: "k".into() }), position);
+        let read = |position| (plan(&StringCommand::Read { key: "k".into() }.into()), position);
         InlineReads { commands: positions.map(read).collect(), account: Arc::clone(account) }
     }
 
@@ -190,7 +191,7 @@ mod tests {
 
     #[test]
     fn callback_stops_after_expensive_reads() {
-        let (units, work_of) = ([unit(&Arc::default(), 0..100)], |_: &Command| MAX_CALLBACK_BYTES as u64 / 2);
+        let (units, work_of) = ([unit(&Arc::default(), 0..100)], |_: &Plan| MAX_CALLBACK_BYTES as u64 / 2);
         let turn = super::execute(&units, &ReadyReads::Rest, &Arc::default(), work_of, |_, _| Ok(Some(Reply::Null)));
         assert_eq!(turn[0].1.len(), 2);
     }

@@ -3,8 +3,9 @@
 //! A stalled replica cannot report its own stall, so the proxy tells clients to use another one. A slow replica times a
 //! request only from when it dequeues it, and in its own ticks, so the proxy also enforces a limit in real time.
 
-use super::{Completion, InFlight, Proxy, State};
+use super::{Completion, Funding, InFlight, Pending, Proxy, State, Submission};
 use crate::config::timeouts::REQUEST_GRACE;
+use skink_replication::batch::admission::SmallWrite;
 use skink_replication::batch::{Refusal, WriteError};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ impl StallErrors {
 
 impl State {
     /// Fails the commands that have waited longer than `limit` on the request clock, and returns their number.
-    fn fail_overdue(&mut self, now: Duration, limit: Duration) -> usize {
+    fn fail_overdue(&mut self, now: Duration, limit: Duration, mut withdraw: impl FnMut(SmallWrite)) -> usize {
         let is_overdue = |since| now.saturating_sub(since) > limit;
         let why =
             || format!("this replica or the others are too slow: the command has waited for {} ms", limit.as_millis());
@@ -41,13 +42,22 @@ impl State {
             }
         }
         while let Some(pending) = self.pending.pop_front_if(|first| is_overdue(first.request_time)) {
-            self.bytes -= pending.bytes;
-            self.pending_bytes -= pending.bytes;
             let refused = Refusal::Unavailable(format!("{}; the request was not executed", why()));
-            pending.owner.fill(pending.position, Completion::Reply(Err(refused.into()), None));
+            self.refuse(pending, refused, &mut withdraw);
             count += 1;
         }
         count
+    }
+
+    /// Answers a command that has left the queue without being in a batch. `withdraw` receives its credit.
+    fn refuse(&mut self, pending: Pending, refusal: Refusal, withdraw: impl FnOnce(SmallWrite)) {
+        let Submission { bytes, funding, .. } = pending.submission;
+        self.bytes -= bytes;
+        self.pending_bytes -= bytes;
+        if let Funding::Credit(write) = funding {
+            withdraw(write);
+        }
+        pending.owner.fill(pending.position, Completion::Reply(Err(refusal.into()), None));
     }
 }
 
@@ -55,7 +65,9 @@ impl Proxy {
     /// Fails the commands that have exceeded the request timeout by more than `REQUEST_GRACE`.
     pub(super) fn fail_overdue(&self) {
         if let Some(timeout) = self.replica.request_timeout() {
-            let count = self.state.borrow_mut().fail_overdue(self.request_clock.now(), timeout + REQUEST_GRACE);
+            let withdraw = |write| self.small_writes.borrow_mut().withdraw(write);
+            let count =
+                self.state.borrow_mut().fail_overdue(self.request_clock.now(), timeout + REQUEST_GRACE, withdraw);
             self.counters.refused.add(count as u64);
         }
     }
@@ -78,10 +90,8 @@ impl Proxy {
             }
         }
         self.counters.refused.add(state.pending.len() as u64);
-        state.pending_bytes = 0;
-        for pending in state.pending.drain(..) {
-            state.bytes -= pending.bytes;
-            pending.owner.fill(pending.position, Completion::Reply(Err(refused.clone().into()), None));
+        while let Some(pending) = state.pending.pop_front() {
+            state.refuse(pending, refused.clone(), |write| self.small_writes.borrow_mut().withdraw(write));
         }
         state.bytes -= state.reads.refuse(refused);
     }
@@ -89,11 +99,19 @@ impl Proxy {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Completion, InFlight, Mailbox, Pending, State};
-    use skink_engine::command::{Command, DatabaseCommand};
-    use skink_replication::batch::{LocalCommand, Refusal, WriteError};
+    use super::super::{Completion, Funding, InFlight, Mailbox, Pending, State, Submission};
+    use skink_engine::command::{DatabaseCommand, Plan, Reply};
+    use skink_engine::testing::plan;
+    use skink_replication::batch::{Refusal, WriteError};
     use std::rc::Rc;
     use std::time::{Duration, Instant};
+
+    /// Every write moves these several times. A larger one is copied by a call of `memcpy`.
+    #[test]
+    fn values_that_every_write_moves_are_small() {
+        let sizes = [size_of::<Plan>(), size_of::<Pending>(), size_of::<Reply>()];
+        assert!(sizes.iter().all(|size| *size <= 128), "{sizes:?}");
+    }
 
     #[test]
     fn overdue_commands_fail_and_batches_keep_slots() {
@@ -104,21 +122,16 @@ mod tests {
             .in_flight
             .insert(1, InFlight { owners, bytes: 10, payload_bytes: 5, since: start, until: at(1), sent: start });
         for request_time in [at(2), at(9)] {
-            let local = LocalCommand::ordered(Command::from(DatabaseCommand::Flush));
             state.pending.push_back(Pending {
-                size: 0,
-                local,
+                submission: Submission::new(plan(&DatabaseCommand::Flush.into()), 7, Funding::None),
                 owner: Rc::clone(&mailbox),
                 position: mailbox.reserve(),
-                bytes: 7,
                 since: start,
                 request_time,
-                observer: None,
-                reservation: None,
             });
         }
         (state.bytes, state.pending_bytes) = (24, 14);
-        let counts = [11, 12, 13, 14].map(|now| state.fail_overdue(at(now), Duration::from_secs(10)));
+        let counts = [11, 12, 13, 14].map(|now| state.fail_overdue(at(now), Duration::from_secs(10), drop));
         assert_eq!(counts, [0, 1, 1, 0]);
         assert!(matches!(mailbox.take(), Some(Completion::Reply(Err(WriteError::Uncertain(_)), _))));
         assert!(matches!(

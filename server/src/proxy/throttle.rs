@@ -62,7 +62,7 @@ impl Balance {
 
 /// What a permit must cover.
 #[derive(Clone, Copy)]
-pub(crate) struct Demand {
+pub(crate) struct Load {
     pub(crate) weight: u64,
     /// The bytes that the write rewrites.
     pub(crate) rewritten: u64,
@@ -86,7 +86,7 @@ impl Throttle {
 
     /// Returns a write's share of `in_flight`. Workers divide the computation, but not the disk. Writes may also
     /// conflict or reach a replica without workers, so together they must not exceed the work of one command.
-    fn share(&self, Demand { weight, rewritten }: Demand) -> u32 {
+    fn share(&self, Load { weight, rewritten }: Load) -> u32 {
         let alone = weight.min(MAX_IN_FLIGHT);
         (alone / self.workers).max(rewritten).max(weight / (MAX_WORK / MAX_IN_FLIGHT)).min(alone) as u32
     }
@@ -96,26 +96,26 @@ impl Throttle {
     }
 
     /// Returns a permit if that takes no waiting. `debt` is the storage debt in percent.
-    pub(crate) fn try_admit(&self, demand: Demand, debt: u64) -> Option<Permit> {
-        let _first_of_class = self.class(demand.weight).try_lock().ok()?;
+    pub(crate) fn try_admit(&self, load: Load, debt: u64) -> Option<Permit> {
+        let _first_of_class = self.class(load.weight).try_lock().ok()?;
         let _first = self.queue.try_lock().ok().filter(|_| debt < MAX_DEBT)?;
-        Arc::clone(&self.in_flight).try_acquire_many_owned(self.share(demand)).ok()
+        Arc::clone(&self.in_flight).try_acquire_many_owned(self.share(load)).ok()
     }
 
-    /// Waits for a permit for `demand`. After `timeout` it returns an empty one: without a quorum, each write in the
+    /// Waits for a permit for `load`. After `timeout` it returns an empty one: without a quorum, each write in the
     /// queue would otherwise wait for all before it to time out.
-    pub(crate) async fn admit(&self, demand: Demand, debt: impl Fn() -> u64, timeout: Duration) -> Permit {
+    pub(crate) async fn admit(&self, load: Load, debt: impl Fn() -> u64, timeout: Duration) -> Permit {
         let acquire = |share| Arc::clone(&self.in_flight).acquire_many_owned(share);
         let in_turn = async {
-            let _first_of_class = self.class(demand.weight).lock().await;
+            let _first_of_class = self.class(load.weight).lock().await;
             let _first = self.queue.lock().await;
-            let (began, permit) = (Instant::now(), acquire(self.share(demand)).await);
+            let (began, permit) = (Instant::now(), acquire(self.share(load)).await);
             // Small writes have waited as long, and must get through all replicas before this one blocks them again.
             let gap = MAX_GAP.min(began.elapsed() / 2);
             if gap >= POLL_INTERVAL {
                 tokio::time::sleep(gap).await;
             }
-            for _ in (0..MAX_POLLS.min(demand.weight / QUANTUM)).take_while(|_| debt() >= MAX_DEBT) {
+            for _ in (0..MAX_POLLS.min(load.weight / QUANTUM)).take_while(|_| debt() >= MAX_DEBT) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             permit
@@ -130,11 +130,11 @@ impl Throttle {
 
 #[cfg(test)]
 mod tests {
-    use super::{Balance, Demand, Duration, Instant, MAX_DEBT, MAX_IN_FLIGHT, MAX_WORK, QUANTUM, Throttle};
+    use super::{Balance, Duration, Instant, Load, MAX_DEBT, MAX_IN_FLIGHT, MAX_WORK, QUANTUM, Throttle};
     use std::cell::Cell;
 
-    fn work(weight: u64) -> Demand {
-        Demand { weight, rewritten: 0 }
+    fn work(weight: u64) -> Load {
+        Load { weight, rewritten: 0 }
     }
 
     /// Returns the permits that 1,000 writes need, which repeat these sizes and weights at an interval.
@@ -159,17 +159,17 @@ mod tests {
 
     #[test]
     fn workers_admit_more_computation_but_no_more_rewriting() {
-        let in_flight = |demand| {
+        let in_flight = |load| {
             [0, 1, 2, 3, 8].map(|workers| {
                 let throttle = Throttle::new(workers);
-                Vec::from_iter(std::iter::from_fn(|| throttle.try_admit(demand, 0))).len()
+                Vec::from_iter(std::iter::from_fn(|| throttle.try_admit(load, 0))).len()
             })
         };
         assert_eq!(in_flight(work(MAX_IN_FLIGHT / 4)), [4, 4, 8, 12, 32]);
         assert_eq!(in_flight(work(2 * MAX_IN_FLIGHT)), [1, 1, 2, 3, 8]);
         assert_eq!(in_flight(work(MAX_WORK / 4)), [1, 1, 2, 3, 4]);
         assert_eq!(in_flight(work(2 * MAX_WORK)), [1; 5]);
-        assert_eq!(in_flight(Demand { weight: MAX_IN_FLIGHT, rewritten: MAX_IN_FLIGHT }), [1; 5]);
+        assert_eq!(in_flight(Load { weight: MAX_IN_FLIGHT, rewritten: MAX_IN_FLIGHT }), [1; 5]);
     }
 
     #[tokio::test]

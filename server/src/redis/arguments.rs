@@ -11,7 +11,7 @@ use skink_engine::key::Space;
 /// The arguments after the command name. The request's arity has already been checked.
 pub(super) struct ArgumentReader {
     spec: &'static CommandSpec,
-    rest: smallvec::IntoIter<[Bytes; 4]>,
+    rest: std::vec::IntoIter<Bytes>,
 }
 
 impl ArgumentReader {

@@ -127,7 +127,7 @@ pub(super) fn describe(spec: &CommandSpec) -> Frame {
 
 /// Returns the reply to `COMMAND GETKEYS` or `COMMAND GETKEYSANDFLAGS`.
 pub(super) fn keys_of(arguments: &[Bytes], with_flags: bool) -> Frame {
-    let all: Arguments = arguments.iter().cloned().collect();
+    let all: Arguments = arguments.to_vec();
     let spec = match table::find(&all) {
         Ok(spec) if spec.keys.is_empty() => return Frame::error("ERR The command has no key arguments"),
         Ok(spec) => spec,

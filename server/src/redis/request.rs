@@ -4,19 +4,19 @@ use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
 use super::{AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
-use skink_engine::command::{Command, SplitId, SplitStep};
+use skink_engine::command::{Command, Plan, SplitId, SplitStep};
 use skink_engine::key::slot::Slot;
 use skink_engine::key::{SegmentId, Space};
 use skink_replication::paxos::MembershipChange;
 use std::fmt;
 
-/// A parsed request.
+/// A parsed request. Its command is a [`Command`] as parsed, and then a [`Plan`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
+pub enum Request<C = Command> {
     /// A command on the state.
     Execute {
         /// The command.
-        command: Command,
+        command: C,
         /// How its reply is presented.
         shape: Shape,
     },
@@ -32,6 +32,21 @@ pub enum Request {
 }
 
 impl Request {
+    /// Plans the request's command for a connection that uses `database`, in a cluster that hashes keys with `seed`.
+    #[inline]
+    pub fn planned(self, database: Space, seed: u64) -> Request<Plan> {
+        match self {
+            Request::Execute { mut command, shape } => {
+                command.database = database;
+                Request::Execute { command: Plan::new(command, seed), shape }
+            }
+            Request::Script { request, .. } => Request::Script { database, request },
+            Request::Connection(request, waits_for) => Request::Connection(request, waits_for),
+        }
+    }
+}
+
+impl<C> Request<C> {
     /// Returns the earlier requests that must be answered before this one starts.
     #[inline]
     pub fn waits_for(&self) -> WaitsFor {

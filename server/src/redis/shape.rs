@@ -68,7 +68,9 @@ impl Shape {
     pub(crate) fn withholds(&self, reply: &Reply) -> bool {
         match (self, reply) {
             (Shape::Probe, _) | (Shape::Attempt, Reply::Null | Reply::NullArray) => true,
-            (Shape::Attempt, Reply::Failed(error)) => matches!(error.code(), "WRONGTYPE" | "NOGROUP"),
+            (Shape::Attempt, Reply::Failed(error)) => {
+                matches!(error, CommandError::WrongType(_) | CommandError::NoGroup(_))
+            }
             _ => false,
         }
     }

@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Decoded bytes are removed from the buffer immediately, so no byte is scanned twice however the request is
-//! fragmented. Arguments are slices of the buffer, not copies. Counts and lengths declared by a client are checked
-//! against the limits but never used to allocate; memory grows only with the bytes received. After an error the decoder
-//! stays failed, because the framing is lost.
+//! fragmented, apart from one attempt to take a short request whole. Arguments are slices of the buffer, not copies.
+//! Counts and lengths declared by a client are checked against the limits but never used to allocate; memory grows only
+//! with the bytes received. After an error the decoder stays failed, because the framing is lost.
 
 mod error;
 mod header;
@@ -24,7 +24,6 @@ pub use inline::split as split_inline;
 
 use bytes::{Buf, Bytes, BytesMut};
 use header::{Header, parse_header};
-use smallvec::SmallVec;
 
 /// Maximum number of arguments in a request.
 pub const MAX_ARGUMENTS: usize = 1 << 20;
@@ -32,7 +31,7 @@ pub const MAX_ARGUMENTS: usize = 1 << 20;
 pub const MAX_INLINE_LEN: usize = 64 << 10;
 
 /// The arguments of a request, the command's name first; never empty when it comes from the decoder.
-pub type Arguments = SmallVec<[Bytes; 4]>;
+pub type Arguments = Vec<Bytes>;
 
 /// Size limits for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,7 +111,13 @@ impl RequestDecoder {
     /// # Errors
     /// The input is malformed or exceeds the limits. Reply with the error and close the connection; every further call
     /// returns the same error.
+    #[inline]
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
+        if let State::Start = self.state
+            && let Some(arguments) = self.take_short(buffer)
+        {
+            return Ok(Some(arguments));
+        }
         let outcome = self.step(buffer);
         if let Err(error) = &outcome {
             self.state = State::Failed(*error);
@@ -140,6 +145,31 @@ impl RequestDecoder {
             State::Start | State::Inline { .. } | State::Failed(_) => return 0,
         };
         self.taken - announced + self.arguments.capacity() * size_of::<Bytes>()
+    }
+
+    /// Takes a request in one pass, if it is complete and has a few short arguments. Anything else, including every
+    /// error, is left to [`RequestDecoder::step`].
+    #[inline]
+    fn take_short(&self, buffer: &mut BytesMut) -> Option<Arguments> {
+        let (count, mut end) = short_header(buffer, b'*').filter(|(count, _)| *count <= MAX_SHORT_ARGUMENTS)?;
+        let mut ranges = [(0, 0); MAX_SHORT_ARGUMENTS];
+        for range in &mut ranges[..count] {
+            let (len, header_len) = short_header(buffer.get(end..)?, b'$')?;
+            *range = (end + header_len, end + header_len + len);
+            end = range.1 + CRLF.len();
+            buffer.get(range.1..end).filter(|rest| *rest == CRLF)?;
+        }
+        let RequestLimits { max_arguments, max_bulk_len, max_request_len } = self.limits;
+        let (&(last_start, last_end), others) = ranges[..count].split_last()?;
+        if count > max_arguments || end > max_bulk_len.min(max_request_len) {
+            return None;
+        }
+        let (mut request, mut arguments) = (buffer.split_to(end).freeze(), Arguments::with_capacity(count));
+        others.iter().for_each(|&(start, end)| arguments.push(request.slice(start..end)));
+        request.truncate(last_end);
+        request.advance(last_start);
+        arguments.push(request);
+        Some(arguments)
     }
 
     fn step(&mut self, buffer: &mut BytesMut) -> Result<Option<Arguments>, ProtocolError> {
@@ -269,6 +299,22 @@ impl RequestDecoder {
 }
 
 const CRLF: &[u8] = b"\r\n";
+/// The most arguments of a request that is decoded in one pass.
+const MAX_SHORT_ARGUMENTS: usize = 8;
+
+/// Parses a header with a number from 1 to 999. Returns that number and the bytes of the header.
+#[inline]
+fn short_header(bytes: &[u8], marker: u8) -> Option<(usize, usize)> {
+    let digit = |byte: u8| usize::from(byte - b'0');
+    match *bytes.strip_prefix(&[marker])? {
+        [a @ b'1'..=b'9', b'\r', b'\n', ..] => Some((digit(a), 4)),
+        [a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => Some((10 * digit(a) + digit(b), 5)),
+        [a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((100 * digit(a) + 10 * digit(b) + digit(c), 6))
+        }
+        _ => None,
+    }
+}
 
 enum Inline {
     Partial,

@@ -94,6 +94,8 @@ pub(crate) struct Answer {
     #[serde(deserialize_with = "shared_bytes")]
     pub(crate) reply: Bytes,
     pub(crate) has_watched_key_changed: bool,
+    /// Whether the call is an `EXEC` that has committed.
+    pub(crate) is_commit: bool,
     /// The last command that a script was denied, for `ACL LOG`.
     pub(crate) denial: Option<Denial>,
     /// The most destructive flush and its revision, for the history.
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn answer_keeps_its_encoding() {
         let answer = Answer { reply: ":1".into(), run_us: Some(300), ..Answer::default() };
-        let bytes = &b"\x02:1\0\0\0\x01\xac\x02\0"[..];
+        let bytes = &b"\x02:1\0\0\0\0\x01\xac\x02\0"[..];
         assert_eq!(answer.encode(), bytes);
         assert_eq!(Answer::decode(&bytes.into()).unwrap().run_us, Some(300));
     }

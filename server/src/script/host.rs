@@ -1,28 +1,24 @@
-//! Runs the commands of one call on the round's draft, with the checks that a connection would make.
+//! Runs the commands of one call on the round's draft, after the [gate].
 
 use super::lua::{Abort, Host};
-use crate::activity::feed::Feed;
 use crate::auth::denials::Denial;
-use crate::auth::needs::Needs;
 use crate::auth::user::User;
 use crate::context::ServerContext;
-use crate::discovery::slot_check::{Reach, Slots, Verdict, Violation};
+use crate::discovery::slot_check::{Slots, Violation};
+use crate::gate::{self, Arrival, Caller, Origin, Rejection};
 use crate::history::{Event, Kind};
 use crate::observability::queries;
-use crate::proxy::errors::{check_clock, report_condition};
+use crate::proxy::errors::report_condition;
 use crate::redis::{
-    self, AdminRequest, CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Question, Request,
-    RequestError, Shape,
+    self, AdminRequest, ConnectionRequest, LocalRequest, PubSubRequest, Question, Request, RequestError, Shape,
 };
 use crate::resp::{Arguments, Frame};
 use bytes::Bytes;
-use skink_engine::command::family::database::FLUSH_ADVICE;
 use skink_engine::command::family::keyspace::Property;
 use skink_engine::command::family::sort::Lookup;
-use skink_engine::command::{Access, Action, Command, CommandError, Flush, KeyspaceCommand, Reply};
+use skink_engine::command::{Access, Action, Command, CommandError, KeyspaceCommand, Plan, Reply, SortCommand};
 use skink_engine::engine::{Draft, DraftError};
 use skink_engine::key::Space;
-use skink_engine::key::slot::Slot;
 use skink_replication::paxos::ReplicaId;
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -39,16 +35,14 @@ const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Environment {
     /// Weak, because a stuck script must not keep the data directory open.
     server: Weak<ServerContext>,
-    feed: Arc<Feed>,
     pub(super) checks_slots: bool,
     is_cancelled: Arc<AtomicBool>,
 }
 
 impl Environment {
     pub(super) fn new(server: Weak<ServerContext>) -> Environment {
-        let feed = server.upgrade().map(|server| Arc::clone(&server.feed)).unwrap_or_default();
         let checks_slots = server.upgrade().is_some_and(|server| server.slot_check.is_some());
-        Environment { server, feed, checks_slots, is_cancelled: Arc::default() }
+        Environment { server, checks_slots, is_cancelled: Arc::default() }
     }
 
     pub(super) fn begin_round(&mut self, is_cancelled: Arc<AtomicBool>) {
@@ -72,7 +66,7 @@ pub(super) struct Execution<'a> {
     pub(super) user: Option<&'a User>,
     pub(super) denial: Option<Denial>,
     /// The slots that the call has declared or touched, if the server checks slots.
-    pub(super) slots: Option<Slots>,
+    pub(super) slots: Slots,
     /// The first command of a script that a shard would refuse.
     pub(super) tolerated: Option<(Violation, String)>,
     /// The peers for which `PUBSUB` no longer waits.
@@ -92,22 +86,12 @@ impl Execution<'_> {
     }
 
     /// Executes a command that the user may send. A blocking command does not wait.
-    pub(super) fn execute(&mut self, command: &Command) -> Result<Frame, Abort> {
-        let server = self.environment.server()?;
+    pub(super) fn execute(&mut self, server: Arc<ServerContext>, plan: &Plan) -> Result<Frame, Abort> {
         let mut shape = Shape::Plain;
-        server.replica.engine().check_version(command).map_err(|error| Abort::Rejected(error.to_string()))?;
-        check_clock(&server.replica, command.sets_expiry()).map_err(Abort::Unavailable)?;
-        if command.message().is_some() {
-            server.broker.count_receivers(command, &mut shape).map_err(|error| Abort::Rejected(error.to_string()))?;
-        }
-        let reply = self.on_draft(|draft| draft.evaluate(command)).map_err(|abort| match abort {
-            Abort::Rejected(text)
-                if matches!(command.flush(), Some(Flush::Database(_))) && !text.ends_with(FLUSH_ADVICE) =>
-            {
-                Abort::Rejected(format!("{text}; {FLUSH_ADVICE}"))
-            }
-            abort => abort,
-        })?;
+        gate::check_command(&server, plan, &mut shape).map_err(abort_for)?;
+        // A command may take long, and must not keep the data directory open meanwhile.
+        drop(server);
+        let reply = self.on_draft(|draft| draft.evaluate_plan(plan))?;
         match reply {
             reply @ Reply::Failed(CommandError::ValueTooLong { len, .. }) if len > REDIS_MAX_VALUE_LEN => {
                 Ok(shape.present(reply))
@@ -116,42 +100,6 @@ impl Execution<'_> {
             Reply::Failed(error) if error.is_limit() => Err(over_limit(&error)),
             reply => Ok(shape.present(reply)),
         }
-    }
-
-    /// Aborts the call if a script's command leaves the call's slot or this shard (P2). The script must not catch that,
-    /// because it would end with half of its effects.
-    fn check_slots(&mut self, spec: &CommandSpec, request: &Request) -> Result<(), Abort> {
-        let Some(before) = self.slots else { return Ok(()) };
-        let server = self.environment.server()?;
-        let Some(check) = &server.slot_check else { return Ok(()) };
-        let reach = Reach::of_request(spec, request);
-        let slots = before.and(reach.slots);
-        self.slots = Some(slots);
-        // The slots that the call already had have been judged.
-        let error = match (check.judge(reach.in_slots(if slots == before { Slots::None } else { slots })), slots) {
-            (Verdict::Accept, _) => return Ok(()),
-            (Verdict::Tolerate(violation), _) => {
-                self.tolerated.get_or_insert_with(|| (violation, format!("{} in a script", spec.name)));
-                return Ok(());
-            }
-            (Verdict::Redirect(redirect), _) => redirect.to_string(),
-            (Verdict::Refuse(_), Slots::Several(own, other)) => {
-                let needs = Needs::of_request(spec, request);
-                let key = needs.named_keys().find(|key| Slot::of(key) == other);
-                let name = key.map_or("a channel".into(), |key| format!("the key '{}'", redis::quote(key)));
-                format!(
-                    "CROSSSLOT the script runs in slot {own} and uses {name} in slot {other}, so it had no effect; \
-                     give all of its keys the same hash tag"
-                )
-            }
-            (Verdict::Refuse(violation), _) => format!("{violation} (in a script, which had no effect)"),
-        };
-        Err(Abort::Unavailable(error))
-    }
-
-    fn authorize(&self, spec: &CommandSpec, request: &Result<Request, RequestError>) -> Result<(), Denial> {
-        let Some(user) = self.user else { return Ok(()) };
-        user.check(&request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request)))
     }
 }
 
@@ -164,17 +112,41 @@ pub(super) struct ScriptHost<'a, 'e> {
 }
 
 impl ScriptHost<'_, '_> {
-    fn execute(&mut self, mut action: Action) -> Result<Frame, Abort> {
+    fn caller<'s>(&'s self, server: &'s ServerContext) -> Caller<'s> {
+        Caller {
+            server,
+            user: self.execution.user,
+            origin: Origin::Script { access: self.access, slots: self.execution.slots },
+        }
+    }
+
+    fn execute(&mut self, server: Arc<ServerContext>, mut plan: Plan) -> Result<Frame, Abort> {
         // In a script, Redis sorts a set even if it is asked not to.
-        if let Action::Sort(sort) = &mut action
+        if let Action::Sort(sort) = &plan.command().action
             && sort.by == Lookup::Nothing
             && let query = (KeyspaceCommand::Inspect { key: sort.key.clone(), property: Property::Type })
-            && self.execute(query.into())? == Frame::simple("set")
+            && self.execute(Arc::clone(&server), self.plan(query))? == Frame::simple("set")
         {
-            sort.by = Lookup::Element;
-            sort.is_alphabetic = true;
+            plan = self.plan(SortCommand { by: Lookup::Element, is_alphabetic: true, ..(**sort).clone() });
         }
-        self.execution.execute(&Command::new(self.database, action))
+        self.execution.execute(server, &plan)
+    }
+
+    fn plan(&self, action: impl Into<Action>) -> Plan {
+        self.execution.draft.plan(Command::new(self.database, action))
+    }
+
+    /// Returns the error that the script may catch, or else aborts its call.
+    #[cold]
+    fn refuse(&mut self, rejection: Rejection) -> Result<Frame, Abort> {
+        Ok(match rejection {
+            Rejection::Denied(denial) => Frame::error(match self.execution.denial.insert(denial) {
+                denial @ (Denial::Range | Denial::AllKeys { .. }) => denial.to_string(),
+                denial => format!("ERR ACL failure in script: {}", denial.without_code()),
+            }),
+            Rejection::NotInScripts | Rejection::ReadOnlyScript => Frame::error(rejection.to_string()),
+            rejection => return Err(abort_for(rejection)),
+        })
     }
 
     fn answer(&mut self, request: ConnectionRequest) -> Result<Frame, Abort> {
@@ -196,7 +168,7 @@ impl ScriptHost<'_, '_> {
                 server.slow_log.clear();
                 Frame::OK
             }
-            _ => Frame::error(NOT_ALLOWED),
+            _ => Frame::error(Rejection::NotInScripts.to_string()),
         })
     }
 
@@ -217,8 +189,6 @@ impl ScriptHost<'_, '_> {
     }
 }
 
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
-const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
 
 impl Host for ScriptHost<'_, '_> {
@@ -228,41 +198,40 @@ impl Host for ScriptHost<'_, '_> {
             Err(RequestError::WrongArity(_)) => return Ok(Frame::error(WRONG_ARITY)),
             Err(_) => return Ok(Frame::error("ERR Unknown Redis command called from script")),
         };
-        let longest = arguments.iter().map(Bytes::len).max().unwrap_or(0);
-        let feed = &self.execution.environment.feed;
-        let monitored = feed.wants(spec).then(|| arguments.to_vec());
-        let request = spec.parse(arguments);
-        let max = self.execution.draft.context().max_value_len;
-        if let Err(denial) = self.execution.authorize(spec, &request) {
-            return Ok(denial_reply(self.execution.denial.insert(denial)));
-        }
-        if !spec.rules.in_scripts {
-            return Ok(Frame::error(NOT_ALLOWED));
-        }
-        let writes = || matches!(&request, Ok(Request::Execute { command, .. }) if !command.is_read_only());
-        if self.access == Access::Read && (spec.flags.has(Flags::WRITE) || writes()) {
-            return Ok(Frame::error(READ_ONLY));
-        }
-        if let Ok(request) = &request {
-            self.execution.check_slots(spec, request)?;
+        let server = self.execution.environment.server()?;
+        let monitored = server.feed.wants(spec).then(|| arguments.to_vec());
+        let mut arrival = Arrival {
+            spec,
+            longest_argument: arguments.iter().map(Bytes::len).max().unwrap_or(0),
+            listed_slots: Slots::None,
+            request: spec.parse(arguments).map(|it| it.planned(self.database, server.replica.engine().store().seed())),
+        };
+        let placement = match self.caller(&server).check_request(&mut arrival) {
+            Ok(placement) => placement,
+            Err(rejection) => return self.refuse(rejection),
+        };
+        self.execution.slots = placement.slots;
+        if let Some(violation) = placement.tolerated {
+            self.execution.tolerated.get_or_insert_with(|| (violation, format!("{} in a script", spec.name)));
         }
         if let Some(arguments) = monitored {
-            feed.push(self.database, "lua", spec, &arguments);
+            server.feed.push(self.database, "lua", spec, &arguments);
         }
-        match request {
-            Ok(Request::Execute { .. }) if longest > max => {
-                Err(over_limit(&CommandError::ValueTooLong { len: longest as u64, max }))
-            }
-            Ok(Request::Execute { command, .. }) => self.execute(command.action),
+        match arrival.request {
+            Ok(Request::Execute { command, .. }) => self.execute(server, command),
             Ok(Request::Connection(request, _)) => self.answer(request),
-            Ok(_) => Ok(Frame::error(NOT_ALLOWED)),
+            Ok(Request::Script { .. }) => self.refuse(Rejection::NotInScripts),
             Err(error) => Ok(Frame::error(error.to_string())),
         }
     }
 
     fn is_allowed(&self, arguments: Arguments) -> Result<bool, RequestError> {
         match redis::find(&arguments) {
-            Ok(spec) => Ok(self.execution.authorize(spec, &spec.parse(arguments)).is_ok()),
+            Ok(spec) => {
+                // Only the names of the keys matter, so any seed will do.
+                let request = spec.parse(arguments).map(|request| request.planned(self.database, 0));
+                Ok(gate::check_permissions(self.execution.user, spec, &request).is_ok())
+            }
             Err(RequestError::WrongArity(_)) => Err(redis::invalid("Wrong number of args for redis.acl_check_cmd()")),
             Err(_) => Err(redis::invalid("Invalid command passed to redis.acl_check_cmd()")),
         }
@@ -280,9 +249,16 @@ fn over_limit(error: &CommandError) -> Abort {
     Abort::Rejected(format!("{error}{advice}"))
 }
 
-fn denial_reply(denial: &Denial) -> Frame {
-    match denial {
-        Denial::Range | Denial::AllKeys { .. } => Frame::error(denial.to_string()),
-        _ => Frame::error(denial.to_string().replacen("NOPERM", "ERR ACL failure in script:", 1)),
+/// Ends a call whose command the gate has refused. The script must not catch that, because it would end with half of
+/// its effects (L5, P2).
+fn abort_for(rejection: Rejection) -> Abort {
+    match rejection {
+        Rejection::Limit(error) => over_limit(&error),
+        Rejection::NotFinalized(error) => Abort::Rejected(error.to_string()),
+        Rejection::TooManyMessages(error) => Abort::Rejected(error.to_string()),
+        Rejection::Violation(violation) => {
+            Abort::Unavailable(format!("{violation} (in a script, which had no effect)"))
+        }
+        rejection => Abort::Unavailable(rejection.to_string()),
     }
 }

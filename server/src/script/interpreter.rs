@@ -6,7 +6,8 @@ use super::lua::{self, Abort, Script, Sha, Vm};
 use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
-use crate::proxy::errors::check_active;
+use crate::discovery::slot_check::Slots;
+use crate::proxy::errors::command_error_text;
 use crate::redis::{RequestError, ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
@@ -102,7 +103,7 @@ impl Interpreter {
             draft,
             user,
             denial: None,
-            slots: self.environment.checks_slots.then(|| body.slots()),
+            slots: if self.environment.checks_slots { body.slots() } else { Slots::None },
             tolerated: None,
             silent_peers: BTreeSet::new(),
         };
@@ -122,7 +123,8 @@ impl Interpreter {
             guard: None,
             drafted: None,
         };
-        let is_aborted = match run.body(&check.into(), &body) {
+        let is_exec = matches!(body, Body::Exec(_));
+        let is_aborted = match run.body(&check.into(), body) {
             Ok(()) => false,
             // The caller's replica reports a refusal.
             Err(Abort::Rejected(reason)) => return Ok(Ending::Refuse(Refusal::Rejected(reason))),
@@ -135,7 +137,8 @@ impl Interpreter {
         let CallRun { reply, has_watched_key_changed, execution: Execution { denial, tolerated, draft, .. }, .. } = run;
         let reply = call::compress_reply(reply.freeze()).map_err(no_effect)?;
         let run_us = Some(rounded_micros(began.elapsed()));
-        let mut answer = Answer { reply, has_watched_key_changed, denial, flush: None, run_us, tolerated };
+        let is_commit = is_exec && !is_aborted && !has_watched_key_changed;
+        let mut answer = Answer { reply, has_watched_key_changed, is_commit, denial, flush: None, run_us, tolerated };
         if is_aborted {
             return Ok(Ending::Discard(answer.encode()));
         }
@@ -172,9 +175,10 @@ impl CallRun<'_> {
     }
 
     /// `check` is an empty transaction that aborts if a watched key has changed.
-    fn body(&mut self, check: &Command, body: &Body) -> Result<(), Abort> {
+    fn body(&mut self, check: &Command, body: Body) -> Result<(), Abort> {
         // If the shard state changes before the round's batch, its guard fails.
-        check_active(&self.execution.environment.server()?.replica).map_err(Abort::Unavailable)?;
+        let is_active = self.execution.environment.server()?.replica.engine().store().check_active();
+        is_active.map_err(|error| Abort::Unavailable(command_error_text(&error)))?;
         self.has_watched_key_changed = !check.preconditions().is_empty()
             && !matches!(self.execution.on_draft(|draft| draft.evaluate(check))?, Reply::Transaction(_));
         match body {
@@ -185,20 +189,21 @@ impl CallRun<'_> {
             }
             Body::Exec(steps) => {
                 ReplyWriter::new(&mut self.reply, self.version).array(steps.len());
-                steps.iter().try_for_each(|step| self.step(step))
+                steps.into_iter().try_for_each(|step| self.step(step))
             }
         }
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), Abort> {
+    fn step(&mut self, step: Step) -> Result<(), Abort> {
         let earlier_len = self.reply.len();
         match step {
-            Step::Script(database, request) => self.script(*database, request)?,
+            Step::Script(database, request) => self.script(database, &request)?,
             Step::Command(command) => {
                 self.current_script.set(None);
-                self.execution.execute(command).map(|reply| self.write(&reply))?
+                let (server, plan) = (self.execution.environment.server()?, self.execution.draft.plan(command));
+                self.execution.execute(server, &plan).map(|reply| self.write(&reply))?
             }
-            Step::Answered(reply) => self.reply.extend_from_slice(reply),
+            Step::Answered(reply) => self.reply.extend_from_slice(&reply),
         }
         // The answer is a copy of the reply, or its compressed form.
         memory::claim_growth(Purpose::Request, earlier_len, self.reply.len().min(MAX_CALL_LEN))

@@ -35,7 +35,7 @@ impl Search {
         };
         let fields = if let SearchOutput::Fields(fields) = &self.output { &fields[..] } else { &[] };
         let lens = self.conditions.iter().map(condition_len).chain(fields.iter().map(Bytes::len));
-        self.range_command().size() + lens.map(|len| len + size_of::<FieldCondition>()).sum::<usize>()
+        self.range_command().encoded_len() + lens.map(|len| len + size_of::<FieldCondition>()).sum::<usize>()
     }
 }
 

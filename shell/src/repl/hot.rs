@@ -79,7 +79,7 @@ fn keys_of(arguments: Arguments) -> Vec<Vec<u8>> {
         }
         // A command that was cut short may not parse, but its keys still have their positions.
         _ => {
-            let query = CommandQuery::Keys { arguments: arguments.into_vec(), with_flags: false };
+            let query = CommandQuery::Keys { arguments, with_flags: false };
             if let Frame::Array(found) = command_info::reply(&query) {
                 keys.extend(
                     found.iter().filter_map(|key| if let Frame::Bulk(key) = key { Some(key.to_vec()) } else { None }),

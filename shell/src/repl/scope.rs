@@ -34,7 +34,7 @@ impl Scope {
         if let Ok(Request::Connection(ConnectionRequest::Statement { text, .. }, _)) = redis::parse(arguments.clone()) {
             return parse_all(&text).iter().flatten().map(Scope::of_statement).max().unwrap_or(Scope::Anywhere);
         }
-        match command_info::reply(&CommandQuery::Keys { arguments: arguments.into_vec(), with_flags: false }) {
+        match command_info::reply(&CommandQuery::Keys { arguments, with_flags: false }) {
             Frame::Array(keys) if !keys.is_empty() => Scope::Keys,
             _ if command.name == "spublish" => Scope::Keys,
             _ => Scope::Shard,

@@ -1,14 +1,15 @@
 //! Fuzz target for batch payloads, which replicas receive from their peers.
 
 use bytes::Bytes;
+use skink_engine::command::Plan;
 use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
-use skink_engine::key::KeyHash;
 use skink_engine::version::ClusterVersion;
 use skink_replication::batch::{BatchEncoder, LocalCommand, decode};
 
 fn encode(commands: &[Command]) -> Bytes {
-    let local: Vec<LocalCommand> = commands.iter().map(|command| LocalCommand::ordered(command.clone())).collect();
-    BatchEncoder::default().encode(&local, |key| KeyHash::of(key, 1)).1
+    let local: Vec<LocalCommand> =
+        commands.iter().map(|command| LocalCommand::ordered(Plan::new(command.clone(), 1))).collect();
+    BatchEncoder::default().encode(&local).1
 }
 
 /// Checks that any payload that decodes survives a round trip.

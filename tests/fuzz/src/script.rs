@@ -1,7 +1,7 @@
 //! Lua scripts: arbitrary source, and arbitrary data through the libraries and the conversions.
 
-use skink_server::redis::RequestError;
 use bytes::{Bytes, BytesMut};
+use skink_server::redis::RequestError;
 use skink_server::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use skink_server::script::lua::{Abort, Host, STACK_SIZE, Vm, sha1};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -63,6 +63,8 @@ mod parallelizers;
 #[cfg(feature = "second-tier")]
 mod pauses;
 #[cfg(feature = "second-tier")]
+mod plans;
+#[cfg(feature = "second-tier")]
 mod point_in_time;
 #[cfg(feature = "second-tier")]
 mod pubsub;

@@ -1,8 +1,8 @@
 //! The batches that carry client commands. Each starts with a unique tag command, which identifies it wherever it
 //! appears, regardless of its batch ID.
 
+use crate::operations::ClientCommand;
 use skink_engine::command::{Action, Command, Put, PutMode, StringCommand};
-use skink_replication::batch::LocalCommand;
 use std::collections::BTreeMap;
 
 /// A batch's outcome, as reported to its proxy.
@@ -18,7 +18,7 @@ pub enum Fate {
 /// A submitted batch.
 #[derive(Debug)]
 pub struct Batch {
-    pub commands: Vec<LocalCommand>,
+    pub commands: Vec<ClientCommand>,
     /// The operations in the batch, each with its number of commands.
     pub operations: Vec<(u64, usize)>,
     /// The machine that it was submitted to, and that machine's `life` at the time.
@@ -40,9 +40,9 @@ pub struct Batches {
 const TAG: &[u8] = b"tag/";
 
 /// Returns the tag command that identifies a batch.
-fn tag(at: usize, proxy: u16, number: u64) -> LocalCommand {
+fn tag(at: usize, proxy: u16, number: u64) -> ClientCommand {
     let key = format!("tag/{at}/{proxy}");
-    LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, key, number.to_string())))
+    ClientCommand::ordered(Command::from(Put::new(PutMode::Upsert, key, number.to_string())))
 }
 
 /// Returns the batch number in the tag of these commands.
@@ -62,7 +62,7 @@ impl Batches {
     }
 
     /// Creates a batch from these operations and returns its number.
-    pub fn add(&mut self, at: usize, life: u64, proxy: u16, operations: Vec<(u64, Vec<LocalCommand>)>) -> u64 {
+    pub fn add(&mut self, at: usize, life: u64, proxy: u16, operations: Vec<(u64, Vec<ClientCommand>)>) -> u64 {
         self.last += 1;
         let mut commands = vec![tag(at, proxy, self.last)];
         let mut parts = Vec::new();
@@ -77,7 +77,7 @@ impl Batches {
         self.last
     }
 
-    pub fn commands(&self, number: u64) -> Option<&[LocalCommand]> {
+    pub fn commands(&self, number: u64) -> Option<&[ClientCommand]> {
         self.batches.get(&number).map(|batch| &batch.commands[..])
     }
 

@@ -194,7 +194,8 @@ impl World {
             let count = most.min(queue.writes.len());
             let mut operations: Vec<_> = queue.writes.drain(..count).collect();
             queue.in_flight += 1;
-            let reservation = process.admission.as_mut().and_then(|it| it.take_for_batch(&mut operations));
+            let reservation =
+                process.admission.as_mut().and_then(|it| it.take_for_batch(&process.engine, &mut operations));
             let max_written = reservation.as_ref().map(|reservation| reservation.max_written());
             let numbers: Vec<u64> = operations.iter().map(|(operation, _)| *operation).collect();
             let kind_of = |operation| self.clients.operations.get(operation).map(|it| it.request.write_kind());
@@ -230,10 +231,10 @@ impl World {
                 reply(Err(Refusal::DiskFull("the disk is full".into()).into()));
                 continue;
             }
-            let commands = self.batches.commands(number).unwrap_or_default().to_vec();
             let Some(process) = &mut self.machines[at].process else { return };
-            let engine = &process.engine;
-            let (mut content, payload) = process.encoder.encode(&commands, |key| engine.store().hash(key));
+            let commands = self.batches.commands(number).unwrap_or_default().iter();
+            let commands: Vec<_> = commands.map(|command| command.planned(process.engine.store())).collect();
+            let (mut content, payload) = process.encoder.encode(&commands);
             if let Some(max_written) = max_written {
                 content.set_max_written(max_written);
             }

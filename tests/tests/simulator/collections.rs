@@ -1,6 +1,7 @@
 //! The workload on collections: the engine's generators for each type, and commands that move, replace or delete whole
 //! trees. The model checks them like other [random commands](crate::random_commands).
 
+use crate::operations::ClientCommand;
 use crate::operations::Request;
 use crate::random::Random;
 use crate::random_commands::PREFIX;
@@ -15,7 +16,6 @@ use skink_engine::command::{
 use skink_engine::key::{KeyBuf, ValueType};
 use skink_engine::testing::model::Model;
 use skink_engine::testing::strategies::{collection_commands, databases, row_command};
-use skink_replication::batch::LocalCommand;
 
 thread_local! {
     static FAMILIES: Vec<BoxedStrategy<Command>> = collection_commands();
@@ -29,7 +29,7 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
     if number % 16 == 1 {
         let (key, offset, bytes) = (format!("{PREFIX}0").into(), random.between(100, 2000), number.to_string().into());
         let command = StringCommand::WritePart { key, offset, bytes }.into();
-        return Request { tracked: None, commands: vec![LocalCommand::ordered(command)] };
+        return Request { tracked: None, commands: vec![ClientCommand::ordered(command)] };
     }
     let mut family = FAMILIES.with(|all| all[random.below(all.len() as u64) as usize].clone());
     if number.is_multiple_of(8) {
@@ -60,11 +60,7 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
         ];
     }
     let may_be_local = commands.len() == 1 && !commands[0].parts().iter().any(shows_idle_times);
-    let local = |command: Command| LocalCommand {
-        is_ordered: may_be_local || !command.is_read_only(),
-        command,
-        stopwatch: None,
-    };
+    let local = |command: Command| ClientCommand { is_ordered: may_be_local || !command.is_read_only(), command };
     Request { tracked: None, commands: commands.into_iter().map(local).collect() }
 }
 

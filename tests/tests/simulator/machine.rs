@@ -9,21 +9,21 @@ use crate::plan::{MAX_FILE_LEN, Plan, replica};
 use crate::process::Process;
 use crate::rebuilds::{Rebuilds, Votes};
 use crate::small_disks::AdmissionState;
+use skink_engine::command;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::engine::Engine;
 use skink_engine::env::sim::SimDisk;
 use skink_engine::env::sim::lost_syncs::DurableSnapshot;
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
 use skink_engine::version::ClusterVersion;
 use skink_engine::wal::{self, FrameKind, LogScan};
 use skink_replication::node::{FastForward, Membership, Node, OrderingMetadata};
+use skink_replication::parallelizer::Footprints;
 use skink_replication::parallelizer::driver::OnEngine;
 use skink_replication::parallelizer::driver::simulated::Simulated;
 use skink_replication::paxos::Configuration;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -194,16 +194,17 @@ impl Machine {
         }
         let mut node = Node::start(Arc::clone(&engine), opened, &self.membership(plan), plan.node_options(self.index))?;
         if let Some((kind, workers)) = plan.parallel_executor(self.index) {
-            let hashes = Arc::clone(&engine);
             let executor = OnEngine::new(&engine);
             let seed = plan.seed.wrapping_mul(31).wrapping_add(self.life);
-            let confuses = plan.bug == Some(InjectedBug::NothingConflicts);
-            let seen = Cell::new(0_u64);
-            let hash = move |key: Key<'_>| {
-                seen.set(seen.get() + 1);
-                if confuses { KeyHash::from_raw(seen.get()) } else { hashes.store().hash(key) }
-            };
-            let parallel_executor = Simulated::new(kind, workers, seed, executor, hash);
+            let mut parallel_executor = Simulated::new(kind, workers, seed, executor);
+            if plan.bug == Some(InjectedBug::NothingConflicts) {
+                // Each command hashes its keys with another seed.
+                parallel_executor.distort = |work| {
+                    let commands = work.commands.iter().zip(work.instance.get() << 16..);
+                    let plans = commands.map(|(local, seed)| command::Plan::new(local.plan.command().clone(), seed));
+                    Some(Footprints::of(&plans.collect::<Vec<_>>()))
+                };
+            }
             node.set_parallel_executor(Box::new(parallel_executor));
         }
         self.life += 1;

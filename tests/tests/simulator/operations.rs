@@ -9,9 +9,11 @@ use skink_engine::command::{
     Command, CommandError, DatabaseCommand, KeyspaceCommand, MAX_KEY_LEN, Precondition, Put, PutMode, Range,
     RangeQuery, Reply, StringCommand, Transaction, WriteKind,
 };
+use skink_engine::engine::Store;
 use skink_engine::key::Space;
 use skink_engine::position::Revision;
 use skink_engine::testing::model::Model;
+use skink_engine::testing::plan;
 use skink_engine::testing::strategies::databases;
 use skink_replication::batch::LocalCommand;
 
@@ -20,12 +22,30 @@ pub const ACCOUNTS: usize = 4;
 /// The history records longer values by their prefix and length only.
 const LONG: usize = 256;
 
+/// A command of a request, before a replica has planned it.
+#[derive(Debug, Clone)]
+pub struct ClientCommand {
+    pub command: Command,
+    /// `false` for a read that only its own replica executes.
+    pub is_ordered: bool,
+}
+
+impl ClientCommand {
+    pub fn ordered(command: Command) -> ClientCommand {
+        ClientCommand { command, is_ordered: true }
+    }
+
+    pub fn planned(&self, store: &Store) -> LocalCommand {
+        LocalCommand { plan: store.plan(self.command.clone()), is_ordered: self.is_ordered, stopwatch: None }
+    }
+}
+
 /// A client request.
 #[derive(Debug, Clone)]
 pub struct Request {
     /// The object and action, if the request is recorded in the history.
     pub tracked: Option<(String, Action)>,
-    pub commands: Vec<LocalCommand>,
+    pub commands: Vec<ClientCommand>,
 }
 
 impl Request {
@@ -39,12 +59,12 @@ impl Request {
 
     /// Returns the kind of its write that needs most disk space.
     pub fn write_kind(&self) -> WriteKind {
-        self.commands.iter().map(|local| local.command.write_kind()).max().unwrap_or_default()
+        self.commands.iter().map(|local| plan(&local.command).write_kind()).max().unwrap_or_default()
     }
 }
 
-fn ordered(command: Command) -> LocalCommand {
-    LocalCommand::ordered(command)
+fn ordered(command: Command) -> ClientCommand {
+    ClientCommand::ordered(command)
 }
 
 fn put(key: &str, value: Bytes) -> Command {
@@ -150,11 +170,7 @@ fn on_value(random: &mut Random, number: u64) -> Request {
         0..45 => (Action::Get, vec![ordered(Command::from(StringCommand::Read { key }))]),
         45..60 => (Action::Set(value.clone()), vec![ordered(put(&object, value))]),
         60..65 => {
-            let read = LocalCommand {
-                command: Command::from(StringCommand::Read { key }),
-                is_ordered: false,
-                stopwatch: None,
-            };
+            let read = ClientCommand { command: Command::from(StringCommand::Read { key }), is_ordered: false };
             (Action::SetAndGet(value.clone()), vec![ordered(put(&object, value)), read])
         }
         65..80 => {

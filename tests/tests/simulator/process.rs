@@ -1,6 +1,7 @@
 //! A simulated process: its node, its engine, and the state of the threads around them.
 
 use crate::deliveries::Deliveries;
+use crate::operations::ClientCommand;
 use crate::small_disks::AdmissionState;
 use bytes::Bytes;
 use skink_engine::command::{Command, Notifications, ShardChange};
@@ -9,8 +10,8 @@ use skink_engine::error::Fault;
 use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use skink_engine::wal::WatermarkWriter;
+use skink_replication::batch::BatchEncoder;
 use skink_replication::batch::round::SubmissionReply;
-use skink_replication::batch::{BatchEncoder, LocalCommand};
 use skink_replication::node::{Node, ReadBatch};
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
 use skink_replication::runtime::CheckpointReply;
@@ -81,7 +82,7 @@ pub enum Phase {
 /// A proxy's queue of client requests that have not been submitted yet.
 #[derive(Default)]
 pub struct Proxy {
-    pub writes: VecDeque<(u64, Vec<LocalCommand>)>,
+    pub writes: VecDeque<(u64, Vec<ClientCommand>)>,
     pub reads: Vec<(u64, Command)>,
     /// Number of submitted batches without an outcome.
     pub in_flight: usize,

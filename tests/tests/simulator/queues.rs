@@ -10,13 +10,14 @@ use crate::checkers::jobs::{job_of, queued};
 use crate::clients::INACTIVE;
 use crate::deliveries::{QUIET_PERIOD, RETURN_DELAY};
 use crate::injected_bugs::InjectedBug;
+use crate::operations::ClientCommand;
 use crate::plan::MS;
 use crate::process::{Process, QUEUE_PROXY};
 use crate::world::{Next, World};
 use bytes::Bytes;
 use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{Command, DeliveryCommand, ListCommand, Put, PutMode, Reply};
-use skink_replication::batch::{LocalCommand, WriteError};
+use skink_replication::batch::WriteError;
 use skink_replication::cluster::status::Incidents;
 use skink_server::redelivery::TakeOutcome;
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +126,7 @@ impl World {
         let operation = self.clients.next_operation();
         self.note(|| format!("{at} is asked as {operation}: {command:?}"));
         if let Some(process) = &mut self.machines[at].process {
-            process.proxy(QUEUE_PROXY).writes.push_back((operation, vec![LocalCommand::ordered(command)]));
+            process.proxy(QUEUE_PROXY).writes.push_back((operation, vec![ClientCommand::ordered(command)]));
         }
         self.wake(at);
         operation

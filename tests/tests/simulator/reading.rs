@@ -22,7 +22,7 @@ impl World {
         self.clients.last_question += 1;
         let question = self.clients.last_question;
         let engine = &process.engine;
-        let touches = reads.iter().map(|(_, command)| ReadSet::of(command, |key| engine.store().hash(key))).collect();
+        let touches = reads.iter().map(|(_, command)| ReadSet::of(&engine.store().plan(command.clone()))).collect();
         let teller = self.teller.clone();
         let tell = Arc::new(move |passes, result| drop(teller.send(Told::Reads { question, passes, result })));
         process.is_current |= process.node.is_current_standalone();
@@ -91,7 +91,7 @@ impl World {
         let settled_ms = process.settled_ms;
         let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
         let time = if uses_local_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
-        match view.read_local(&process.engine, &command, time) {
+        match view.read_local(&process.engine, &process.engine.store().plan(command.clone()), time) {
             Ok(Some(mut reply)) => {
                 if reply == INACTIVE && self.plan.bug == Some(InjectedBug::ReadsIgnoreRetirement) {
                     reply = process.engine.store().pin(process.node.executed(), now_ms).read(&command).unwrap_or(reply);

@@ -7,6 +7,7 @@ use crate::checkers::messages;
 use crate::checkers::o3::Once;
 use crate::checkers::scripts::{Observation, TAG};
 use crate::disk_log::Slot;
+use crate::operations::ClientCommand;
 use crate::plan::{FIRST_VERSION, MAX_VALUE_LEN, Plan};
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Action, Command, CommandError, Footprint, Reply};
@@ -16,7 +17,7 @@ use skink_engine::position::{Instance, Revision};
 use skink_engine::testing::model::{self, Model};
 use skink_engine::testing::state::{MapState, Record, Records};
 use skink_engine::version::ClusterVersion;
-use skink_replication::batch::{self, LocalCommand};
+use skink_replication::batch::{self};
 use skink_replication::paxos::{Barrier, Configuration, Entry, ReplicaId};
 use skink_replication::types::header::Content;
 use std::collections::BTreeMap;
@@ -272,7 +273,9 @@ impl Reference {
         if let Some(last) = commands.last_mut()
             && let Action::Apply(apply) = &last.action
         {
-            self.version_at(instance).allow(last.since()).map_err(|error| format!("U1: {error}"))?;
+            self.version_at(instance)
+                .allow(skink_engine::testing::plan(last).since())
+                .map_err(|error| format!("U1: {error}"))?;
             self.large_calls += 1;
             *last = self.commands_of(apply).ok_or_else(|| format!("SCRIPTS: no run has produced {apply:?}"))?;
         }
@@ -280,11 +283,11 @@ impl Reference {
         let local = match number.and_then(|number| batches.commands(number)) {
             Some(local) => local.to_vec(),
             // Sweeps are proposed by the nodes and have no tag.
-            None => commands.into_iter().map(LocalCommand::ordered).collect(),
+            None => commands.into_iter().map(ClientCommand::ordered).collect(),
         };
         let mut replies = Vec::with_capacity(local.len());
         let mut index = 0;
-        for (at, LocalCommand { command, is_ordered, .. }) in local.iter().enumerate() {
+        for (at, ClientCommand { command, is_ordered, .. }) in local.iter().enumerate() {
             let revision = instance.revision(index);
             let context = Context { revision, now_ms: self.time_ms, max_value_len: MAX_VALUE_LEN as usize };
             if command.action.is_on_settings()
@@ -292,7 +295,9 @@ impl Reference {
             {
                 self.settings.push((instance, settings));
             }
-            self.version_at(instance).allow(command.since()).map_err(|error| format!("U1: {error}"))?;
+            self.version_at(instance)
+                .allow(skink_engine::testing::plan(command).since())
+                .map_err(|error| format!("U1: {error}"))?;
             let mut written = Vec::new();
             let footprint = command.footprint(&mut |key, access| {
                 if access == Access::Write {

@@ -4,6 +4,7 @@
 //! for lack of space. Afterwards, deleting the keys one by one must restore service, and so must `FLUSHALL`.
 
 use crate::campaign::number;
+use crate::operations::ClientCommand;
 use crate::operations::{Request, random_request};
 use crate::plan::{MAX_VALUE_LEN, Plan};
 use crate::random::Random;
@@ -12,14 +13,14 @@ use crate::world::World;
 use bytes::Bytes;
 use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{
-    Command, DatabaseCommand, Demand, KeyspaceCommand, ListCommand, Put, PutMode, StringCommand, WriteKind,
+    Command, DatabaseCommand, KeyspaceCommand, ListCommand, Put, PutMode, StringCommand, WriteKind,
 };
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
 use skink_engine::testing::model::Model;
-use skink_replication::batch::admission::{Admission, Basis, Denial, Reservation};
-use skink_replication::batch::{LocalCommand, Refusal};
+use skink_replication::batch::Refusal;
+use skink_replication::batch::admission::{Admission, Basis, Denial, Reservation, SmallWrite, SmallWrites};
 use skink_replication::paxos::Rules;
 use skink_replication::recovery::rebuild;
 use std::collections::BTreeMap;
@@ -38,39 +39,60 @@ pub struct AdmissionState {
     pub control: Arc<Admission>,
     disk_size: u64,
     ticks: u64,
-    reservations: BTreeMap<u64, Vec<Option<Reservation>>>,
+    small_writes: SmallWrites,
+    reservations: BTreeMap<u64, Vec<Option<Funding>>>,
+}
+
+enum Funding {
+    Credit(SmallWrite),
+    Reserved(Reservation),
 }
 
 impl AdmissionState {
     pub fn new(engine: &Arc<Engine>, disk_size: u64) -> AdmissionState {
         let control = Admission::new(Arc::clone(engine));
-        AdmissionState { control, disk_size, ticks: 0, reservations: BTreeMap::new() }
+        let small_writes = SmallWrites::new(Arc::clone(&control), 1);
+        AdmissionState { control, disk_size, ticks: 0, small_writes, reservations: BTreeMap::new() }
     }
 
     /// Limits the commands of a new batch to their reservations, and returns the sum of those.
-    pub fn take_for_batch(&mut self, operations: &mut [(u64, Vec<LocalCommand>)]) -> Option<Reservation> {
+    pub fn take_for_batch(
+        &mut self,
+        engine: &Engine,
+        operations: &mut [(u64, Vec<ClientCommand>)],
+    ) -> Option<Reservation> {
         let (len, mut total) = (operations.iter().map(|(_, commands)| commands.len()).sum(), None);
         for (operation, commands) in operations {
             for (reservation, local) in self.reservations.remove(operation).into_iter().flatten().zip(commands) {
-                reservation.into_iter().for_each(|it| it.add_to_batch(&mut local.command, len, &mut total));
+                let mut plan = engine.store().plan(local.command.clone());
+                match reservation {
+                    Some(Funding::Credit(write)) => self.small_writes.add_to_batch(write, &mut plan, len),
+                    Some(Funding::Reserved(reservation)) => reservation.add_to_batch(&mut plan, len, &mut total),
+                    None => {}
+                }
+                local.command = plan.into_command();
             }
         }
+        self.small_writes.close_batch(&mut total);
         total
     }
 
     /// Admits a write as the server does if it cannot draft it.
-    fn reserve(&self, engine: &Engine, command: &Command) -> Result<Reservation, Denial> {
-        let size = command.size();
-        let (estimate, growth) = self.control.estimate(command, size);
-        match self.control.reserve(estimate, Basis::Estimated, growth.clone()) {
+    fn fund(&mut self, engine: &Engine, command: &Command) -> Result<Funding, Denial> {
+        let plan = engine.store().plan(command.clone());
+        self.small_writes.end_turn();
+        if let Some(write) = self.small_writes.admit(&plan) {
+            return Ok(Funding::Credit(write));
+        }
+        let (estimate, growth) = self.control.estimate(&plan, self.small_writes.unbatched_len());
+        let result = match self.control.reserve(estimate.demand, Basis::Estimated, growth.clone()) {
             Err(Denial::Evaluate) => {
-                let measured = engine.store().measure_write(command, engine.environment().clock.now_ms());
-                let bytes = measured.map(|records_len| size as u64 + records_len);
-                let demand = bytes.map_or(estimate, |disk| Demand { disk, memory: disk, worst_case: 0, ..estimate });
+                let demand = self.control.measure_write(&plan, estimate.demand, engine.environment().clock.now_ms());
                 self.control.reserve(demand, Basis::Measured, growth)
             }
             result => result,
-        }
+        };
+        result.map(Funding::Reserved)
     }
 }
 
@@ -117,7 +139,7 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
         // Nothing is recorded, because per-object histories cannot explain the deletions in the end.
         _ => return Request { tracked: None, ..random_request(random, known, number) },
     };
-    Request { tracked: None, commands: vec![LocalCommand::ordered(command)] }
+    Request { tracked: None, commands: vec![ClientCommand::ordered(command)] }
 }
 
 /// How an operator frees the disks.
@@ -134,17 +156,26 @@ impl World {
             return Ok(());
         };
         let Some(admission) = &mut process.admission else { return Ok(()) };
-        let reserve = |local: &LocalCommand| {
-            (!local.command.is_read_only()).then(|| admission.reserve(&process.engine, &local.command)).transpose()
-        };
-        let reservations = request.commands.iter().map(reserve).collect::<Result<Vec<_>, Denial>>();
-        match (&reservations, request.write_kind()) {
+        let mut fundings = Vec::new();
+        let result = request.commands.iter().try_for_each(|ClientCommand { command, .. }| {
+            fundings.push((!command.is_read_only()).then(|| admission.fund(&process.engine, command)).transpose()?);
+            Ok(())
+        });
+        match (&result, request.write_kind()) {
             (Err(Denial::Refused(_)), WriteKind::Add) => self.space_events.refused += 1,
             (Err(Denial::Wait), WriteKind::Remove) => self.space_events.delayed += 1,
             _ => {}
         }
-        admission.reservations.insert(operation, reservations?);
-        Ok(())
+        if result.is_ok() {
+            admission.reservations.insert(operation, fundings);
+        } else {
+            for funding in fundings {
+                if let Some(Funding::Credit(write)) = funding {
+                    admission.small_writes.withdraw(write);
+                }
+            }
+        }
+        result
     }
 
     /// Connects the node with admission control before a cycle, as the replica's thread does.
@@ -172,9 +203,9 @@ impl World {
     }
 
     /// Sends a write to random replicas until `is_done`. One that leads to free space must not be refused for lack of
-    /// it by a replica that serves.
+    /// it by a replica that is up to date. The disk of any other may be full of the log that it has yet to execute.
     fn insist(&mut self, command: &Command, is_done: impl Fn(&Model) -> bool) -> Result<(), String> {
-        let request = Request { tracked: None, commands: vec![LocalCommand::ordered(command.clone())] };
+        let request = Request { tracked: None, commands: vec![ClientCommand::ordered(command.clone())] };
         let (deadline, mut last_denial) = (self.now + PATIENCE_MS * crate::plan::MS, None);
         while !is_done(self.reference.model()) || !self.clients.are_idle() {
             if self.now > deadline {
@@ -189,10 +220,13 @@ impl World {
                 self.run_for(1)?;
                 continue;
             }
+            let is_behind = self.machines[at].process.as_ref().is_some_and(|it| it.node.status().is_recovering());
             let operation = self.clients.next_operation();
             match self.admit(at, operation, &request) {
                 Ok(()) => self.client_sends(0, at, operation, request.clone())?,
-                Err(Denial::Refused(Refusal::DiskFull(why))) if request.write_kind() != WriteKind::Add => {
+                Err(Denial::Refused(Refusal::DiskFull(why)))
+                    if request.write_kind() != WriteKind::Add && !is_behind =>
+                {
                     return Err(format!("S6: {at} refuses {command:.200?}: {why}"));
                 }
                 Err(denial) => {

@@ -3,6 +3,7 @@
 //! a replica crashes. It also changes the other replicated setting, the keyspace notifications.
 
 use crate::machine::root;
+use crate::operations::ClientCommand;
 use crate::operations::Request;
 use crate::plan::{MS, replica};
 use crate::process::Input;
@@ -17,7 +18,7 @@ use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use skink_engine::testing::model::Model;
 use skink_engine::version::{ClusterVersion, NEXT_VERSION_KEY_PREFIX, Since};
-use skink_replication::batch::{BatchOutcome, LocalCommand, Refusal, WriteError};
+use skink_replication::batch::{BatchOutcome, Refusal, WriteError};
 use skink_replication::paxos::ReplicaId;
 
 /// The releases, each as the newest cluster version that it supports.
@@ -86,8 +87,8 @@ pub struct Upgrade {
 
 impl Upgrade {
     /// Records what became of a client's batch. The reference log checks that none is executed too early (U1).
-    pub fn note_outcome(&mut self, commands: &[LocalCommand], outcome: &BatchOutcome) {
-        let is_new = commands.iter().any(|local| local.command.since() == Since::Next);
+    pub fn note_outcome(&mut self, commands: &[ClientCommand], outcome: &BatchOutcome) {
+        let is_new = commands.iter().any(|local| skink_engine::testing::plan(&local.command).since() == Since::Next);
         self.seen.insert_if(Milestone::NewCommandExecuted, is_new && outcome.is_ok());
         self.seen.insert_if(Milestone::NewCommandRefused, is_new && is_rejected(outcome, "needs cluster version"));
     }
@@ -101,7 +102,7 @@ fn is_rejected(outcome: &BatchOutcome, reason: &str) -> bool {
 pub fn new_command(random: &mut Random, _known: &Model, number: u64) -> Request {
     let key = format!("{NEXT_VERSION_KEY_PREFIX}{}", random.below(2)).into();
     let command = StringCommand::Append { key, bytes: number.to_string().into() }.into();
-    Request { tracked: None, commands: vec![LocalCommand::ordered(command)] }
+    Request { tracked: None, commands: vec![ClientCommand::ordered(command)] }
 }
 
 impl World {

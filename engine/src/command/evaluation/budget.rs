@@ -4,80 +4,14 @@
 //! A unit of any limit also takes at most a few bytes of memory. An evaluation that may fail at this replica alone
 //! therefore [claims](memory::claim) memory as it spends.
 
-use crate::command::family::database::FLUSH_ADVICE;
-use crate::command::sizes::BACKLOG_FACTOR;
-use crate::command::{
-    CommandError, MAX_EFFECTS, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, MAX_REPLY_LEN, MAX_WORK,
-    MAX_WRITTEN_LEN,
-};
+use crate::command::reply::CommandError;
+use crate::command::sizes::{BACKLOG_FACTOR, Limit, MAX_REPLY_LEN, MAX_WORK};
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::key::RECORD_HEAD_LEN;
 
-/// A resource of which a command or transaction may use only so much.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Limit {
-    /// See [`MAX_WORK`].
-    Work,
-    /// See [`MAX_REPLY_LEN`].
-    ReplyBytes,
-    /// See [`MAX_WRITTEN_LEN`].
-    WrittenBytes,
-    /// See [`MAX_EFFECTS`].
-    Effects,
-    /// Keys that range deletions remove; see [`MAX_RANGE_LIMIT`].
-    RangeDeletions,
-    /// The work on the trees of chunked strings. It is separate, so that they can do all that plain strings can.
-    ChunkWork,
-}
-
-impl Limit {
-    const ALL: [Limit; 6] =
-        [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes, Limit::Effects, Limit::RangeDeletions, Limit::ChunkWork];
-
-    /// Returns the limit's value. It always allows for one value of `max_value_len` bytes.
-    #[inline]
-    pub fn max(self, max_value_len: usize) -> u64 {
-        match self {
-            Limit::Work => MAX_WORK,
-            Limit::ReplyBytes => MAX_REPLY_LEN.max(max_value_len + MAX_KEY_LEN) as u64,
-            Limit::WrittenBytes => (MAX_WRITTEN_LEN + max_value_len) as u64,
-            Limit::Effects => MAX_EFFECTS as u64,
-            Limit::RangeDeletions => MAX_RANGE_LIMIT.into(),
-            // Loading, replacing and saving a byte take less than three units.
-            Limit::ChunkWork => MAX_WORK + 3 * max_value_len as u64,
-        }
-    }
-
-    /// Returns the error text for exceeding `max`.
-    pub(in crate::command) fn message(self, max: u64) -> String {
-        match self {
-            Limit::Work | Limit::ChunkWork => format!(
-                "the command or transaction needs more than {max} units of work, so it had no effect; use shorter \
-                 values or ranges, or fewer keys, elements or commands at a time; to shrink a collection, repeat a \
-                 trim, pop, LMOVE or XACK of a few elements, or DEL its key"
-            ),
-            Limit::ReplyBytes => {
-                format!("the reply would have more than {max} bytes; ask for fewer keys or elements at a time")
-            }
-            Limit::WrittenBytes => format!(
-                "the command or transaction would write more than {max} bytes, so it had no effect; split it, and \
-                 note that commands such as APPEND, EXPIRE and COPY may each rewrite the whole value"
-            ),
-            Limit::Effects => format!(
-                "the command or transaction would change more than {max} keys, so it had no effect; change fewer \
-                 at a time; {FLUSH_ADVICE}"
-            ),
-            Limit::RangeDeletions => format!(
-                "more than {max} keys match, so nothing was changed; add LIMIT {max}, and repeat until 0 keys \
-                 are deleted"
-            ),
-        }
-    }
-}
-
 /// Which limits apply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Allowance {
+pub(in crate::command) enum Allowance {
     Standard,
     /// More work, for removing a long range of elements. Each can be removed only once, so this cannot be repeated.
     LongRemoval,
@@ -97,7 +31,7 @@ pub(in crate::command) struct Budget {
     /// The units for which memory has been claimed, or `None` if the evaluation must not depend on local memory.
     claimed: Option<u64>,
     /// The claim that has failed, if any.
-    pub(super) out_of_memory: Option<OutOfMemory>,
+    pub(in crate::command) out_of_memory: Option<OutOfMemory>,
     /// The number of tree ids given out.
     pub(in crate::command) trees: u32,
 }
@@ -115,7 +49,7 @@ impl Budget {
     }
 
     /// Returns a budget that also fails if this replica is short of memory.
-    pub(super) fn local(max_value_len: usize) -> Budget {
+    pub(in crate::command) fn local(max_value_len: usize) -> Budget {
         Budget { claimed: Some(0), ..Budget::new(max_value_len) }
     }
 
@@ -124,28 +58,28 @@ impl Budget {
         Budget { allowance: Allowance::LargeRead, ..Budget::local(max_value_len) }
     }
 
-    pub(super) fn is_large_read(&self) -> bool {
+    pub(in crate::command) fn is_large_read(&self) -> bool {
         self.allowance == Allowance::LargeRead
     }
 
     /// Returns a fresh budget for the next command of the call whose totals this holds.
-    pub(super) fn next_in_call(&self) -> Budget {
+    pub(in crate::command) fn next_in_call(&self) -> Budget {
         Budget { allowance: Allowance::Call, spent: Default::default(), claimed: Some(0), ..*self }
     }
 
     /// Adds what such a command has spent, and fails if a total is over its limit.
-    pub(super) fn add(&mut self, command: &Budget) -> Result<(), CommandError> {
+    pub(in crate::command) fn add(&mut self, command: &Budget) -> Result<(), CommandError> {
         self.trees = command.trees;
         Limit::ALL.into_iter().try_for_each(|limit| self.spend(limit, command.spent(limit)))
     }
 
-    pub(super) fn allow(&mut self, allowance: Allowance) {
+    pub(in crate::command) fn allow(&mut self, allowance: Allowance) {
         self.allowance = self.allowance.max(allowance);
     }
 
-    /// Returns the most keys that the command may name.
-    pub(super) fn max_keys(&self) -> usize {
-        if self.allowance >= Allowance::Call { usize::MAX } else { MAX_KEYS_PER_COMMAND }
+    /// Returns whether the command may name any number of keys.
+    pub(in crate::command) fn allows_any_key_count(&self) -> bool {
+        self.allowance >= Allowance::Call
     }
 
     /// Adds to what is spent, and fails if the total is over the limit.
@@ -198,12 +132,12 @@ impl Budget {
 
     /// Returns the bytes of the records that have been paid for, without their padding.
     #[inline]
-    pub(super) fn records_len(&self) -> u64 {
+    pub(in crate::command) fn records_len(&self) -> u64 {
         self.spent(Limit::WrittenBytes) + self.spent(Limit::Effects) * RECORD_HEAD_LEN as u64
     }
 
     /// Returns the units of both kinds of work.
-    pub(super) fn all_work(&self) -> u64 {
+    pub(in crate::command) fn all_work(&self) -> u64 {
         self.spent(Limit::Work) + self.spent(Limit::ChunkWork)
     }
 

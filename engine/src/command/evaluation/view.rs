@@ -1,6 +1,10 @@
 //! Read access to the state, as evaluation needs it.
 
-use crate::command::{CommandError, Entry, EvaluationSettings, HIGHEST_MAX_VALUE_LEN, Head, Order, Range, Versioned};
+use super::tree::Head;
+use crate::command::range::{Order, Range};
+use crate::command::reply::{CommandError, Entry, Versioned};
+use crate::command::settings::EvaluationSettings;
+use crate::command::sizes::HIGHEST_MAX_VALUE_LEN;
 use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;

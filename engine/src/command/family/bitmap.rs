@@ -6,10 +6,12 @@ mod fields;
 pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
 
 use super::chunks::{len_of, read, read_all, string};
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Description, Keys, Usage};
+use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::sizes::chunk_len;
-use crate::command::{CommandError, Description, EventClass, Keys, Limit, Reply, Stored, Usage};
+use crate::command::notification::EventClass;
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::{Limit, chunk_len};
 use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -85,24 +87,26 @@ pub enum BitOperator {
 }
 
 impl BitmapCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let each_byte = |lens: &[usize]| lens.iter().copied().fold(0, usize::saturating_add) as u64;
         let (since, keys, (usage, cost)) = match self {
             Self::Fields { key, fields } => (Always, Keys::one(key), fields::describe(fields)),
             Self::Field { key, field } => (Always, Keys::one(key), fields::describe(&[*field])),
-            Self::Count { key, .. } | Self::Find { key, .. } | Self::InvalidRange { key, .. } => {
-                (Always, Keys::one(key), (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::SMALL }))
-            }
+            Self::Count { key, .. } | Self::Find { key, .. } | Self::InvalidRange { key, .. } => (
+                Always,
+                Keys::one(key),
+                (Usage::Read, CostModel { work_on_values: Some(each_byte), ..CostModel::SMALL }),
+            ),
             Self::Combine { destination, sources, .. } => {
                 let keys = Keys::transfer(sources, destination);
-                (Always, keys, (Usage::Read, Cost { work_on_values: Some(each_byte), ..Cost::REWRITES }))
+                (Always, keys, (Usage::Read, CostModel { work_on_values: Some(each_byte), ..CostModel::REWRITES }))
             }
         };
         // A string keeps its expiry when its bits change.
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         Ok(match self {
             Self::Fields { key, fields } => Reply::Array(fields::evaluate(cx, key, fields)?),
             Self::Field { key, field } => fields::evaluate(cx, key, &[*field])?.swap_remove(0),

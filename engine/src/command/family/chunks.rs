@@ -9,11 +9,11 @@
 
 use crate::command::encoding::varint;
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::view::{MAX_INTEGER_LEN, parse_integer};
+use crate::command::evaluation::tree::{Head, Tree};
+use crate::command::evaluation::view::{MAX_INTEGER_LEN, Stored, Walk, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::range::Order;
 use crate::command::sizes::{chunk_len, min_chunked_len};
-use crate::command::tree::Tree;
-use crate::command::{Head, Order, Stored, Walk};
 use crate::key::ValueType;
 use bytes::Bytes;
 use std::borrow::Cow;

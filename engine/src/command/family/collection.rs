@@ -1,9 +1,14 @@
 //! What the collection types share above the tree: index ranges, members in hash order, scans and random choices.
 
-use crate::command::description::Cost;
+use crate::command::description::CostModel;
+use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::Tree;
-use crate::command::{CommandError, Form, Item, Limit, Order, Pattern, Reply, Sequence, Walk};
+use crate::command::pattern::Pattern;
+use crate::command::range::Order;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::Limit;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -207,9 +212,9 @@ impl Sample {
     }
 
     /// Returns the cost of replying with the choice, which may be longer than the collection.
-    pub(super) fn cost(self) -> Cost {
+    pub(super) fn cost(self) -> CostModel {
         let repeated = self.count.map_or(0, |count| count.min(0).unsigned_abs());
-        Cost { work: repeated.saturating_mul(2 * WORK_PER_DRAW), ..Cost::returns(self.max_len()) }
+        CostModel { work: repeated.saturating_mul(2 * WORK_PER_DRAW), ..CostModel::returns(self.max_len()) }
     }
 
     /// Returns whether it asks for an array with each of `len` elements once.

@@ -4,14 +4,15 @@
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
 use super::chunks::read_all;
-use crate::command::description::Cost;
-use crate::command::description::demand::WorstCase;
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
+use crate::command::evaluation::view::{Stored, Walk};
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::sizes::MAX_PAGE_BYTES;
-use crate::command::{
-    CommandError, Description, Entry, EventClass, Form, Item, Keys, Limit, MAX_EFFECTS, MAX_RANGE_LIMIT, Matcher,
-    Order, Pattern, Range, RangeQuery, Reply, Sequence, Stored, Usage, Walk,
-};
+use crate::command::notification::EventClass;
+use crate::command::pattern::{Matcher, Pattern};
+use crate::command::range::{Order, Range, RangeQuery};
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Entry, Reply};
+use crate::command::sizes::{Limit, MAX_EFFECTS, MAX_PAGE_BYTES, MAX_RANGE_LIMIT};
 use crate::key::{Key, KeyHash, Space, ValueType};
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -28,9 +29,6 @@ pub const MAX_RANKED_KEYS: u32 = 1000;
 const SAMPLE_LEN: usize = 16;
 /// Deleting this many keys one by one takes only milliseconds.
 pub(crate) const FEW_KEYS: u64 = 4096;
-
-/// The way out for a transaction or script whose flush of a database exceeds a limit.
-pub const FLUSH_ADVICE: &str = "outside of transactions and scripts, FLUSHDB has no limit";
 
 /// A command on a whole database or a range of its keys.
 #[allow(missing_docs, reason = "each variant describes its fields")]
@@ -73,7 +71,7 @@ pub enum Flush {
 }
 
 impl DatabaseCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (since, keys, usage) = match self {
             Self::ReadRange(query) | Self::ListRange(query) | Self::CountRange(query) => {
                 (Always, Keys::Range(query), Usage::Read)
@@ -87,7 +85,7 @@ impl DatabaseCommand {
             Self::FlushAll => (Always, Keys::All, Usage::Delete),
         };
         // These name no keys, so they have no value to give an expiry to, or to estimate a cost from.
-        let cost = Cost::SMALL.at_worst(match self {
+        let cost = CostModel::SMALL.at_worst(match self {
             Self::DeleteRange(_) | Self::Flush => WorstCase::DeletesKeys,
             Self::FlushAll => WorstCase::RewritesScripts,
             _ => WorstCase::None,
@@ -95,7 +93,7 @@ impl DatabaseCommand {
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::ReadRange(query) => {
                 read_range(cx, query).map(|(entries, is_truncated)| Reply::Entries { entries, is_truncated })
@@ -119,7 +117,7 @@ impl DatabaseCommand {
             Self::Count => Ok(Reply::Integer(cx.view.count(cx.database)? as i64)),
             Self::Flush => flush(cx),
             Self::FlushAll => {
-                cx.flush_all()?;
+                flush_all(cx)?;
                 Ok(Reply::Written(cx.context.revision))
             }
         }
@@ -260,12 +258,18 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
     Ok(Reply::RangeDeleted { count, revision: cx.context.revision })
 }
 
+/// Deletes the keys of all databases. As in Redis, scripts stay loaded.
+fn flush_all(cx: &mut Evaluation<'_>) -> Evaluated<()> {
+    cx.delete_all_records();
+    super::script_index::rewrite(cx)
+}
+
 fn flush(cx: &mut Evaluation<'_>) -> Evaluated {
     let own = cx.view.count(cx.database)?;
     let is_only_database = own == Space::databases().map(|space| cx.view.count(space)).sum::<Result<u64, _>>()?;
     // Rewritten deliveries lose their age and order, so a small database is rather deleted key by key.
     if is_only_database && (own > FEW_KEYS || cx.view.count(Space::DELIVERIES)? == 0) {
-        cx.flush_all()?;
+        flush_all(cx)?;
         super::delivery::rewrite(cx)?;
     } else if own > MAX_EFFECTS as u64 {
         cx.spend(Limit::Effects, own)?;

@@ -13,12 +13,13 @@
 
 use super::collection::reply_with;
 use super::list::{self, Side};
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Description, Keys, Usage};
+use crate::command::evaluation::tree::max_record_value_len;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{
-    Command, CommandError, Description, EventClass, Keys, KeyspaceCommand, Order, Range, Reply, Usage, Walk,
-    max_record_value_len,
-};
+use crate::command::notification::EventClass;
+use crate::command::range::{Order, Range};
+use crate::command::reply::{CommandError, Reply};
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use crate::version::Since::Always;
@@ -80,25 +81,19 @@ pub const RETURNED: Reply = Reply::Integer(1);
 /// The reply to a return that has discarded its element.
 pub const DROPPED: Reply = Reply::Integer(0);
 
-/// Returns the command that confirms the deliveries in these slots.
-pub fn confirm(slots: &[DeliverySlot]) -> Command {
-    let keys = slots.iter().map(|slot| Bytes::copy_from_slice(&slot.0)).collect();
-    Command::new(Space::DELIVERIES, KeyspaceCommand::Delete { keys })
-}
-
 impl DeliveryCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (lists, slot, usage, cost) = match self {
             // The element only moves, and consumers must be able to empty their queues on a full disk.
             Self::Take { keys, slot, .. } => {
-                (&keys[..], slot, Usage::Take, Cost { returns_values: true, ..Cost::copies(1) })
+                (&keys[..], slot, Usage::Take, CostModel { returns_values: true, ..CostModel::copies(1) })
             }
-            Self::Return { slot, key, .. } => (std::slice::from_ref(key), slot, Usage::Write, Cost::SMALL),
+            Self::Return { slot, key, .. } => (std::slice::from_ref(key), slot, Usage::Write, CostModel::SMALL),
         };
-        Description { since: Always, keys: Keys::Delivery { lists, slot }, usage, sets_expiry: false, cost }
+        Description { since: Always, keys: Keys::Delivery { lists, slot: &slot.0 }, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::Take { keys, is_kept, side, slot, names_key } => {
                 for (key, is_kept) in keys.iter().zip(is_kept) {

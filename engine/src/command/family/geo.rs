@@ -6,11 +6,16 @@ mod grid;
 pub use grid::{Area, Point};
 
 use super::collection::pay_for_sort;
+use super::double::Double;
+use super::float::Float;
 use super::sorted_set::{Computed, Edge, Selection, SortedSet};
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Description, Keys, Usage};
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{CommandError, Description, Double, Float, Form, Item, Keys, Limit, Order, Reply, Sequence};
-use crate::command::{Usage, Walk};
+use crate::command::range::Order;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::Limit;
 use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -83,24 +88,26 @@ pub enum SearchOutput {
 }
 
 impl GeoCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let source = std::slice::from_ref(&self.key);
         let (since, keys, cost) = match &self.operation {
-            GeoOperation::Positions(members) | GeoOperation::Hashes(members) => {
-                (Always, Keys::Listed(source), Cost { work: WORK_PER_POINT * members.len() as u64, ..Cost::SMALL })
-            }
-            GeoOperation::Distance { .. } => (Always, Keys::Listed(source), Cost::SMALL),
+            GeoOperation::Positions(members) | GeoOperation::Hashes(members) => (
+                Always,
+                Keys::Listed(source),
+                CostModel { work: WORK_PER_POINT * members.len() as u64, ..CostModel::SMALL },
+            ),
+            GeoOperation::Distance { .. } => (Always, Keys::Listed(source), CostModel::SMALL),
             GeoOperation::Search(search) => match &search.output {
-                SearchOutput::Reply { .. } => (Always, Keys::Listed(source), Cost::returns(search.max_found())),
+                SearchOutput::Reply { .. } => (Always, Keys::Listed(source), CostModel::returns(search.max_found())),
                 SearchOutput::Store { destination, .. } => {
-                    (Always, Keys::transfer(source, destination), Cost::copies(search.max_found()))
+                    (Always, Keys::transfer(source, destination), CostModel::copies(search.max_found()))
                 }
             },
         };
         Description { since, keys, usage: Usage::Read, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         let set = &mut SortedSet::open(cx, &self.key)?;
         match &self.operation {
             GeoOperation::Positions(members) => {

@@ -4,14 +4,17 @@
 //! varint, and then the field's value. The tree's metadata is the last position given out.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};
-use crate::command::description::Cost;
-use crate::command::encoding::shared;
-use crate::command::encoding::varint;
+use super::float::Float;
+use crate::command::description::{CostModel, Description, Keys, Usage};
+use crate::command::encoding::{shared, varint};
 use crate::command::evaluation::missing::TryEach;
+use crate::command::evaluation::tree::Tree;
 use crate::command::evaluation::view::parse_integer;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::Tree;
-use crate::command::{CommandError, Description, EventClass, Float, Form, Item, Keys, Limit, Reply, Sequence, Usage};
+use crate::command::notification::EventClass;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -74,27 +77,27 @@ pub enum Parts {
 }
 
 impl HashCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         use HashOperation as Op;
         let (since, usage, cost) = match &self.operation {
-            Op::Set { entries, .. } => (Always, Usage::Write, Cost::changes(entries.len() as u64)),
-            Op::Create { .. } => (Always, Usage::Write, Cost::SMALL),
-            Op::Delete { fields } => (Always, Usage::Delete, Cost::changes(fields.len() as u64)),
-            Op::Increment { .. } => (Always, Usage::Update, Cost::SMALL),
+            Op::Set { entries, .. } => (Always, Usage::Write, CostModel::changes(entries.len() as u64)),
+            Op::Create { .. } => (Always, Usage::Write, CostModel::SMALL),
+            Op::Delete { fields } => (Always, Usage::Delete, CostModel::changes(fields.len() as u64)),
+            Op::Increment { .. } => (Always, Usage::Update, CostModel::SMALL),
             Op::IncrementFloat { by, .. } => {
-                (Always, Usage::Update, Cost { work: Float::work_to_parse(by), ..Cost::SMALL })
+                (Always, Usage::Update, CostModel { work: Float::work_to_parse(by), ..CostModel::SMALL })
             }
-            Op::Get { .. } => (Always, Usage::Read, Cost::returns(1)),
-            Op::GetMany { fields } => (Always, Usage::Read, Cost::returns(fields.len() as u64)),
-            Op::GetAll(_) => (Always, Usage::Read, Cost::returns(u64::MAX)),
-            Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Op::Get { .. } => (Always, Usage::Read, CostModel::returns(1)),
+            Op::GetMany { fields } => (Always, Usage::Read, CostModel::returns(fields.len() as u64)),
+            Op::GetAll(_) => (Always, Usage::Read, CostModel::returns(u64::MAX)),
+            Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (Always, Usage::Inspect, CostModel::SMALL),
             Op::Random { sample, .. } => (Always, Usage::Read, sample.cost()),
-            Op::Scan(scan) => (Always, Usage::Read, Cost::returns(scan.limit.into())),
+            Op::Scan(scan) => (Always, Usage::Read, CostModel::returns(scan.limit.into())),
         };
         Description { since, keys: Keys::one(&self.key), usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         use HashOperation as Op;
         // As in Redis, an invalid amount is reported before a wrong type.
         if let Op::IncrementFloat { by, .. } = &self.operation {

@@ -5,9 +5,11 @@ mod sketch;
 pub use sketch::register_of;
 
 use super::chunks::{self, string};
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Description, Keys, Usage};
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{Description, EventClass, Keys, Limit, Reply, Usage};
+use crate::command::notification::EventClass;
+use crate::command::reply::Reply;
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -34,22 +36,22 @@ pub enum HyperLogLogCommand {
 
 impl HyperLogLogCommand {
     #[inline(always)]
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let work: fn(&[usize]) -> u64 = |lens| lens.iter().map(|len| WORK_PER_BYTE * MAX_LEN.min(*len) as u64).sum();
-        let merging = |cost| Cost { work_on_values: Some(work), ..cost };
+        let merging = |cost| CostModel { work_on_values: Some(work), ..cost };
         let (since, keys, usage, cost) = match self {
-            Self::Add { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::REWRITES),
+            Self::Add { key, .. } => (Always, Keys::one(key), Usage::Write, CostModel::REWRITES),
             Self::Merge { keys } if !keys.is_empty() => {
-                (Always, Keys::transfer(keys, &keys[0]), Usage::Read, merging(Cost::REWRITES))
+                (Always, Keys::transfer(keys, &keys[0]), Usage::Read, merging(CostModel::REWRITES))
             }
             Self::Count { keys } | Self::Merge { keys } => {
-                (Always, Keys::Listed(keys), Usage::Read, merging(Cost::SMALL))
+                (Always, Keys::Listed(keys), Usage::Read, merging(CostModel::SMALL))
             }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::Add { key, elements } => add(cx, key, elements).map(|is_changed| Reply::Integer(is_changed.into())),
             Self::Count { keys } => {

@@ -1,13 +1,15 @@
 //! Commands on named keys of any type: deleting, expiring, renaming, copying and inspecting them.
 
 use super::chunks::{put_expiry, read_integer};
+use super::options::{Condition, Expiry, Unmet};
 use super::preview;
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Description, Keys, Usage};
+use crate::command::evaluation::tree::{Head, OrphanPart, Tree, reap};
+use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::{OrphanPart, Tree, reap};
-use crate::command::{
-    CommandError, Condition, Description, EventClass, Expiry, Head, Keys, Order, Reply, Stored, Unmet, Usage,
-};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::{CommandError, Reply};
 use crate::key::{Key, Space, ValueType, record_len};
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -105,34 +107,34 @@ impl KeyspaceCommand {
         };
         let (since, keys, usage, cost, sets_expiry) = match self {
             Self::Delete { keys } | Self::Sweep { keys } => {
-                (Always, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false)
+                (Always, Keys::Listed(keys), Usage::Delete, CostModel::SMALL, false)
             }
-            Self::Purge { keys } => (Always, Keys::Listed(keys), Usage::Delete, Cost::SMALL, false),
-            Self::DeleteIf { key, .. } => (Always, Keys::one(key), Usage::Take, Cost::SMALL, false),
+            Self::Purge { keys } => (Always, Keys::Listed(keys), Usage::Delete, CostModel::SMALL, false),
+            Self::DeleteIf { key, .. } => (Always, Keys::one(key), Usage::Take, CostModel::SMALL, false),
             Self::Read { keys, .. } => {
-                (Always, Keys::Listed(keys), Usage::Read, Cost::returns(preview::MAX_ELEMENTS), false)
+                (Always, Keys::Listed(keys), Usage::Read, CostModel::returns(preview::MAX_ELEMENTS), false)
             }
-            Self::Exists { keys } => (Always, Keys::Listed(keys), Usage::Inspect, Cost::SMALL, false),
-            Self::TimeToLive { key, .. } => (Always, Keys::one(key), Usage::Read, Cost::SMALL, false),
+            Self::Exists { keys } => (Always, Keys::Listed(keys), Usage::Inspect, CostModel::SMALL, false),
+            Self::TimeToLive { key, .. } => (Always, Keys::one(key), Usage::Read, CostModel::SMALL, false),
             Self::SetExpiry { key, expiry, .. } => {
-                (Always, Keys::one(key), Usage::Write, Cost::edits(0, 0), expiry.is_time())
+                (Always, Keys::one(key), Usage::Write, CostModel::edits(0, 0), expiry.is_time())
             }
             Self::Rename { source, destination, .. } => {
-                (Always, transfer(source, destination, None), Usage::Take, Cost::edits(0, 0), false)
+                (Always, transfer(source, destination, None), Usage::Take, CostModel::edits(0, 0), false)
             }
             Self::Copy { source, destination, database, .. } => {
-                (Always, transfer(source, destination, *database), Usage::Read, Cost::copies(u64::MAX), false)
+                (Always, transfer(source, destination, *database), Usage::Read, CostModel::copies(u64::MAX), false)
             }
             Self::Move { key, database } => {
-                (Always, transfer(key, key, Some(*database)), Usage::Take, Cost::edits(0, 0), false)
+                (Always, transfer(key, key, Some(*database)), Usage::Take, CostModel::edits(0, 0), false)
             }
-            Self::Inspect { key, .. } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
-            Self::Reap { parts } => (Always, Keys::Orphans(parts), Usage::Delete, Cost::SMALL, false),
+            Self::Inspect { key, .. } => (Always, Keys::one(key), Usage::Inspect, CostModel::SMALL, false),
+            Self::Reap { parts } => (Always, Keys::Orphans(parts), Usage::Delete, CostModel::SMALL, false),
         };
         Description { since, keys, usage, sets_expiry, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         let (now_ms, flag) = (cx.context.now_ms, |holds| Reply::Integer(i64::from(holds)));
         Ok(match self {
             Self::Delete { keys } => delete(cx, keys, Target::Visible)?,

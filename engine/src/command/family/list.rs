@@ -2,11 +2,14 @@
 
 use super::collection::{Indexes, reply_with};
 use super::portion::Portion;
-use crate::command::description::Cost;
-use crate::command::description::demand::WorstCase;
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
+use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::Tree;
-use crate::command::{CommandError, Description, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Reply};
 use crate::key::ValueType;
 use crate::version::Since::{self, Always};
 use bytes::Bytes;
@@ -83,21 +86,21 @@ impl Side {
 }
 
 impl ListCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::PopFirst { keys, count, .. } => {
-                (Keys::Listed(keys), (Always, Usage::Take, Cost::returns(count.unwrap_or(1))))
+                (Keys::Listed(keys), (Always, Usage::Take, CostModel::returns(count.unwrap_or(1))))
             }
             Self::Move { source, destination, .. } => {
-                let cost = Cost { returns_values: true, ..Cost::copies(1) };
+                let cost = CostModel { returns_values: true, ..CostModel::copies(1) };
                 (Keys::transfer(std::slice::from_ref(source), destination), (Always, Usage::Take, cost))
             }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::One { key, operation } => {
                 let mut list = open(cx, key)?;
@@ -150,21 +153,21 @@ impl ListOperation {
         }
     }
 
-    fn describe(&self) -> (Since, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, CostModel) {
         match self {
-            Self::Push { .. } | Self::Set { .. } => (Always, Usage::Write, Cost::SMALL),
-            Self::Pop { count, .. } => (Always, Usage::Take, Cost::returns(count.unwrap_or(1))),
-            Self::Insert { .. } => (Always, Usage::Write, Cost::examines(u64::MAX)),
+            Self::Push { .. } | Self::Set { .. } => (Always, Usage::Write, CostModel::SMALL),
+            Self::Pop { count, .. } => (Always, Usage::Take, CostModel::returns(count.unwrap_or(1))),
+            Self::Insert { .. } => (Always, Usage::Write, CostModel::examines(u64::MAX)),
             Self::Remove { count, .. } => {
                 let most = if *count == 0 { u64::MAX } else { count.unsigned_abs() };
-                (Always, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(most)))
+                (Always, Usage::Delete, CostModel::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(most)))
             }
             // An element can be trimmed only once, so pushing it has paid for that.
-            Self::Trim(_) => (Always, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
-            Self::Get { .. } => (Always, Usage::Read, Cost::returns(1)),
-            Self::Range(indexes) => (Always, Usage::Read, Cost::returns(indexes.max_len())),
-            Self::Find { max_len, .. } => (Always, Usage::Read, Cost::examines(*max_len)),
-            Self::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Self::Trim(_) => (Always, Usage::Delete, CostModel::SMALL.at_worst(WorstCase::DeletesNodes)),
+            Self::Get { .. } => (Always, Usage::Read, CostModel::returns(1)),
+            Self::Range(indexes) => (Always, Usage::Read, CostModel::returns(indexes.max_len())),
+            Self::Find { max_len, .. } => (Always, Usage::Read, CostModel::examines(*max_len)),
+            Self::Length => (Always, Usage::Inspect, CostModel::SMALL),
         }
     }
 

@@ -2,8 +2,9 @@
 
 use super::chunks::read_all;
 use crate::command::encoding::shared;
+use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{CommandError, Stored};
+use crate::command::reply::CommandError;
 use crate::position::Revision;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -69,7 +70,7 @@ impl Expiry {
 
     /// Returns the key's new expiry time, which is 0 for none, or `None` if that time has passed.
     #[inline]
-    pub(super) fn resolve(self, now_ms: u64, stored: Option<Stored<'_>>) -> Result<Option<u64>, CommandError> {
+    pub(crate) fn resolve(self, now_ms: u64, stored: Option<Stored<'_>>) -> Result<Option<u64>, CommandError> {
         let at_ms = match self {
             Expiry::Never => return Ok(Some(0)),
             Expiry::Keep => return Ok(Some(stored.map_or(0, |stored| stored.expires_at_ms))),

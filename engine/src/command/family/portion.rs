@@ -5,8 +5,8 @@
 //! they stop after the element that fills their portion. That depends only on the elements' lengths, so it
 //! is the same alone, in a transaction and on a draft (L2).
 
-use crate::command::Walk;
 use crate::command::evaluation::Evaluation;
+use crate::command::evaluation::view::Walk;
 use crate::command::sizes::portion_len;
 
 /// The bytes that an element counts besides its own. They cover its id or score in a reply.

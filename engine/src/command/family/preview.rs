@@ -1,16 +1,18 @@
 //! Reads a key of any type, with the first or last elements of a collection.
 
 use super::collection::{Indexes, MemberScan, is_small, member_of, walk_as_redis};
-use super::hash::{self, HashOperation, Parts};
-use super::list::ListOperation;
-use super::set::{self, SetOperation};
+use super::hash::{self, HashCommand, HashOperation, Parts};
+use super::list::{ListCommand, ListOperation};
+use super::set::{self, SetCommand, SetOperation};
 use super::sorted_set::{Output, Page, Selection, SortedSetCommand};
 use super::stream::{Interval, StreamCommand, StreamOperation};
+use super::string::StringCommand;
+use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::Tree;
-use crate::command::{
-    Action, Form, HashCommand, Item, ListCommand, Order, Reply, Sequence, SetCommand, StringCommand, Walk,
-};
+use crate::command::range::Order;
+use crate::command::reply::Reply;
+use crate::command::reply::sequence::{Form, Item, Sequence};
 use crate::key::ValueType;
 use bytes::Bytes;
 
@@ -35,7 +37,7 @@ pub(super) fn read(
     let count = limit.map_or(fitting, u64::from);
     let (is_whole, first) = (count >= head.elements, Indexes { start: 0, stop: count as i64 - 1 });
     let scan = MemberScan { cursor: 0, limit: count as u32, pattern: None, error: None };
-    let action: Action = match Some(stored.value_type).filter(|it| types.contains(it)) {
+    let reply = match Some(stored.value_type).filter(|it| types.contains(it)) {
         None | Some(ValueType::String | ValueType::ChunkedString) => {
             return Ok(Reply::Collection { entry, elements: None });
         }
@@ -47,21 +49,23 @@ pub(super) fn read(
             let elements = read_end(cx, &key, stored.value_type, order, count)?;
             return Ok(Reply::Collection { entry, elements: Some(Box::new(elements)) });
         }
-        Some(ValueType::List) => ListCommand::One { key, operation: ListOperation::Range(first) }.into(),
-        Some(ValueType::Set) if is_whole => SetCommand::One { key, operation: SetOperation::Members }.into(),
-        Some(ValueType::Set) => SetCommand::One { key, operation: SetOperation::Scan(scan) }.into(),
-        Some(ValueType::Hash) if is_whole => HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.into(),
-        Some(ValueType::Hash) => HashCommand { key, operation: HashOperation::Scan(scan) }.into(),
+        Some(ValueType::List) => ListCommand::One { key, operation: ListOperation::Range(first) }.evaluate(cx),
+        Some(ValueType::Set) if is_whole => SetCommand::One { key, operation: SetOperation::Members }.evaluate(cx),
+        Some(ValueType::Set) => SetCommand::One { key, operation: SetOperation::Scan(scan) }.evaluate(cx),
+        Some(ValueType::Hash) if is_whole => {
+            HashCommand { key, operation: HashOperation::GetAll(Parts::Both) }.evaluate(cx)
+        }
+        Some(ValueType::Hash) => HashCommand { key, operation: HashOperation::Scan(scan) }.evaluate(cx),
         Some(ValueType::SortedSet) => {
             let (selection, output) = (Selection::Indexes(first), Output::WithScores);
-            SortedSetCommand::Range { key, selection, order, page: Page::ALL, output }.into()
+            SortedSetCommand::Range { key, selection, order, page: Page::ALL, output }.evaluate(cx)
         }
         Some(ValueType::Stream) => {
             let operation = Box::new(StreamOperation::Range { ids: Interval::ALL, order, count });
-            StreamCommand::One { key, operation }.into()
+            StreamCommand::One { key, operation }.evaluate(cx)
         }
     };
-    let elements = match action.evaluate(cx)? {
+    let elements = match reply? {
         // A scan's cursor precedes its elements.
         Reply::Array(mut step) if matches!(stored.value_type, ValueType::Set | ValueType::Hash) => step.pop(),
         elements => Some(elements),

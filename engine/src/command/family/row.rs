@@ -1,15 +1,17 @@
 //! What statements do with a collection, and no Redis command does in one step: they treat a hash as a row, with a
 //! revision and an expiry, and read either end of a collection whose type they do not know.
 
-use super::hash::{Hash, HashOperation};
+use super::hash::{Hash, HashCommand, HashOperation};
+use super::options::{Condition, Expiry};
 use super::preview;
-use crate::command::description::Cost;
+use super::string::PutMode;
+use crate::command::description::{CostModel, Description, Keys, Usage};
 use crate::command::encoding::shared;
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{
-    CommandError, Condition, Description, EventClass, Expiry, HashCommand, Keys, Order, PutMode, Reply, Usage,
-};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::{CommandError, Reply};
 use crate::key::ValueType;
 use crate::position::Revision;
 use crate::version::Since::Always;
@@ -47,24 +49,25 @@ pub enum RowOperation {
 }
 
 impl RowCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (usage, cost) = match &self.operation {
-            RowOperation::Set { entries, revision, .. } => {
-                (if revision.is_some() { Usage::Update } else { Usage::Write }, Cost::changes(entries.len() as u64))
-            }
+            RowOperation::Set { entries, revision, .. } => (
+                if revision.is_some() { Usage::Update } else { Usage::Write },
+                CostModel::changes(entries.len() as u64),
+            ),
             RowOperation::Delete { fields, revision } => {
-                (if revision.is_some() { Usage::Take } else { Usage::Delete }, Cost::changes(fields.len() as u64))
+                (if revision.is_some() { Usage::Take } else { Usage::Delete }, CostModel::changes(fields.len() as u64))
             }
-            RowOperation::Get { fields } => (Usage::Read, Cost::returns(fields.len() as u64)),
+            RowOperation::Get { fields } => (Usage::Read, CostModel::returns(fields.len() as u64)),
             RowOperation::Elements { limit, .. } => {
-                (Usage::Read, Cost::returns(limit.map_or(preview::MAX_ELEMENTS, u64::from)))
+                (Usage::Read, CostModel::returns(limit.map_or(preview::MAX_ELEMENTS, u64::from)))
             }
         };
         let sets_expiry = matches!(self.operation, RowOperation::Set { expiry, .. } if expiry.is_time());
         Description { since: Always, keys: Keys::one(&self.key), usage, sets_expiry, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         let (key, stored) = (&self.key, cx.lookup(&self.key)?);
         let on_hash = |operation| HashCommand { key: key.clone(), operation };
         match &self.operation {

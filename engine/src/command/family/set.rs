@@ -2,12 +2,16 @@
 //! order, which makes combining them a matter of merging.
 
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Description, Keys, Usage};
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::view::parse_integer;
+use crate::command::evaluation::tree::{Tree, WORK_PER_ENTRY};
+use crate::command::evaluation::view::{Walk, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::{Tree, WORK_PER_ENTRY};
-use crate::command::{Description, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence, Usage, Walk};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::Reply;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use crate::version::Since::{self, Always};
 use bytes::Bytes;
@@ -66,22 +70,26 @@ pub enum SetOperator {
 }
 
 impl SetCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Move { source, destination, .. } => {
-                (Keys::transfer(std::slice::from_ref(source), destination), (Always, Usage::Take, Cost::SMALL))
+                (Keys::transfer(std::slice::from_ref(source), destination), (Always, Usage::Take, CostModel::SMALL))
             }
             Self::Combine { sources, destination: Some(destination), .. } => {
-                (Keys::transfer(sources, destination), (Always, Usage::Read, Cost::copies(u64::MAX)))
+                (Keys::transfer(sources, destination), (Always, Usage::Read, CostModel::copies(u64::MAX)))
             }
-            Self::Combine { sources, .. } => (Keys::Listed(sources), (Always, Usage::Read, Cost::returns(u64::MAX))),
-            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::examines(u64::MAX))),
+            Self::Combine { sources, .. } => {
+                (Keys::Listed(sources), (Always, Usage::Read, CostModel::returns(u64::MAX)))
+            }
+            Self::CountCommon { keys, .. } => {
+                (Keys::Listed(keys), (Always, Usage::Read, CostModel::examines(u64::MAX)))
+            }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::One { key, operation } => {
                 let mut set = open(cx, key)?;
@@ -138,18 +146,18 @@ impl SetOperation {
         }
     }
 
-    fn describe(&self) -> (Since, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, CostModel) {
         match self {
-            Self::Add(members) => (Always, Usage::Write, Cost::changes(members.len() as u64)),
-            Self::Remove(members) => (Always, Usage::Delete, Cost::changes(members.len() as u64)),
+            Self::Add(members) => (Always, Usage::Write, CostModel::changes(members.len() as u64)),
+            Self::Remove(members) => (Always, Usage::Delete, CostModel::changes(members.len() as u64)),
             Self::Pop(sample) => {
-                (Always, Usage::Take, Cost { returns_values: true, ..Cost::changes(sample.max_len()) })
+                (Always, Usage::Take, CostModel { returns_values: true, ..CostModel::changes(sample.max_len()) })
             }
-            Self::Contains(_) | Self::Length => (Always, Usage::Inspect, Cost::SMALL),
-            Self::ContainsEach(members) => (Always, Usage::Read, Cost::examines(members.len() as u64)),
-            Self::Members => (Always, Usage::Read, Cost::returns(u64::MAX)),
+            Self::Contains(_) | Self::Length => (Always, Usage::Inspect, CostModel::SMALL),
+            Self::ContainsEach(members) => (Always, Usage::Read, CostModel::examines(members.len() as u64)),
+            Self::Members => (Always, Usage::Read, CostModel::returns(u64::MAX)),
             Self::Random(sample) => (Always, Usage::Read, sample.cost()),
-            Self::Scan(scan) => (Always, Usage::Read, Cost::returns(scan.limit.into())),
+            Self::Scan(scan) => (Always, Usage::Read, CostModel::returns(scan.limit.into())),
         }
     }
 

@@ -2,15 +2,19 @@
 
 use super::chunks::read_all;
 use super::collection::{member_of, pay_for_sort, walk_as_redis};
+use super::double::Double;
 use super::hash::Hash;
 use super::set::numeric_order;
 use super::sorted_set::{Page, SortedSet};
-use crate::command::description::Cost;
-use crate::command::description::demand::WorstCase;
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
+use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::Tree;
-use crate::command::{CommandError, Description, Double, EventClass, Form, Item, Keys, Limit, Order, Reply, Sequence};
-use crate::command::{Usage, Walk};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -93,14 +97,15 @@ impl Strings {
 }
 
 impl SortCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let is_indirect = self.get.iter().chain([&self.by]).any(|lookup| matches!(lookup, Lookup::Key { .. }));
         let keys = match self.destination.as_ref() {
             destination if is_indirect => Keys::Indirect { source: &self.key, destination },
             Some(destination) => Keys::transfer(std::slice::from_ref(&self.key), destination),
             None => Keys::one(&self.key),
         };
-        let mut cost = if self.destination.is_some() { Cost::copies(u64::MAX) } else { Cost::returns(u64::MAX) };
+        let mut cost =
+            if self.destination.is_some() { CostModel::copies(u64::MAX) } else { CostModel::returns(u64::MAX) };
         // Sorting an element of 16 bytes takes about 256 units.
         cost.work_on_values = Some(|lens| lens.iter().map(|len| (*len as u64).saturating_mul(16)).sum());
         if is_indirect || self.get.len() > 1 {
@@ -109,7 +114,7 @@ impl SortCommand {
         Description { since: Always, keys, usage: Usage::Read, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         let (mut strings, mut reply) = (Strings::default(), Sequence::new(Form::Array));
         let mut list = self.destination.as_ref().map(|key| Tree::replacing(cx, key, ValueType::List)).transpose()?;
         for element in self.select(cx, &mut strings)? {

@@ -15,15 +15,17 @@ pub(super) use computed::Computed;
 pub(super) use stored::SortedSet;
 
 use super::collection::{Indexes, MemberScan, Sample};
+use super::double::Double;
 use super::portion::Portion;
 use super::set::SetOperator;
-use crate::command::description::Cost;
-use crate::command::description::demand::WorstCase;
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
 use crate::command::evaluation::missing::TryEach;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{
-    CommandError, Description, Double, EventClass, Form, Item, Keys, Order, Reply, Sequence, Usage, Walk,
-};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::reply::{CommandError, Reply};
 use crate::version::Since::{self, Always};
 use bytes::Bytes;
 use computed::Operand;
@@ -174,7 +176,7 @@ pub enum Aggregate {
 }
 
 impl SortedSetCommand {
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Range { key, selection, page, output, .. } => {
@@ -185,13 +187,15 @@ impl SortedSetCommand {
                 (Keys::Listed(keys), SortedSetOperation::Pop { order: *order, count: *count }.describe())
             }
             Self::Combine { sources, output, .. } => output.describe(sources, u64::MAX),
-            Self::CountCommon { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::examines(u64::MAX))),
-            Self::Reject { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL)),
+            Self::CountCommon { keys, .. } => {
+                (Keys::Listed(keys), (Always, Usage::Read, CostModel::examines(u64::MAX)))
+            }
+            Self::Reject { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, CostModel::SMALL)),
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::One { key, operation } => {
                 let mut set = SortedSet::open(cx, key)?;
@@ -252,13 +256,13 @@ impl SortedSetCommand {
 }
 
 impl Output {
-    fn describe<'a>(&'a self, sources: &'a [Bytes], members: u64) -> (Keys<'a>, (Since, Usage, Cost)) {
+    fn describe<'a>(&'a self, sources: &'a [Bytes], members: u64) -> (Keys<'a>, (Since, Usage, CostModel)) {
         match self {
             Output::Store(destination) => {
-                (Keys::transfer(sources, destination), (Always, Usage::Read, Cost::copies(members)))
+                (Keys::transfer(sources, destination), (Always, Usage::Read, CostModel::copies(members)))
             }
             Output::Members | Output::WithScores => {
-                (Keys::Listed(sources), (Always, Usage::Read, Cost::returns(members)))
+                (Keys::Listed(sources), (Always, Usage::Read, CostModel::returns(members)))
             }
         }
     }
@@ -279,22 +283,24 @@ impl SortedSetOperation {
         }
     }
 
-    fn describe(&self) -> (Since, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, CostModel) {
         match self {
-            Self::Add { entries, .. } => (Always, Usage::Write, Cost::changes(entries.len() as u64)),
-            Self::Increment { .. } => (Always, Usage::Update, Cost::SMALL),
-            Self::Remove(members) => (Always, Usage::Delete, Cost::changes(members.len() as u64)),
+            Self::Add { entries, .. } => (Always, Usage::Write, CostModel::changes(entries.len() as u64)),
+            Self::Increment { .. } => (Always, Usage::Update, CostModel::SMALL),
+            Self::Remove(members) => (Always, Usage::Delete, CostModel::changes(members.len() as u64)),
             // A member can be removed only once, so adding it has paid for that.
-            Self::RemoveRange(_) => (Always, Usage::Delete, Cost::SMALL.at_worst(WorstCase::RewritesNodes(u64::MAX))),
-            Self::Pop { count, .. } => {
-                (Always, Usage::Take, Cost { is_scattered: true, ..Cost::returns(count.unwrap_or(1)) })
+            Self::RemoveRange(_) => {
+                (Always, Usage::Delete, CostModel::SMALL.at_worst(WorstCase::RewritesNodes(u64::MAX)))
             }
-            Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (Always, Usage::Read, Cost::SMALL),
-            Self::RankWithScore { .. } => (Always, Usage::Read, Cost::SMALL),
-            Self::Scores(members) => (Always, Usage::Read, Cost::examines(members.len() as u64)),
-            Self::Length => (Always, Usage::Inspect, Cost::SMALL),
+            Self::Pop { count, .. } => {
+                (Always, Usage::Take, CostModel { is_scattered: true, ..CostModel::returns(count.unwrap_or(1)) })
+            }
+            Self::Score(_) | Self::Rank { .. } | Self::Count(_) => (Always, Usage::Read, CostModel::SMALL),
+            Self::RankWithScore { .. } => (Always, Usage::Read, CostModel::SMALL),
+            Self::Scores(members) => (Always, Usage::Read, CostModel::examines(members.len() as u64)),
+            Self::Length => (Always, Usage::Inspect, CostModel::SMALL),
             Self::Random { sample, .. } => (Always, Usage::Read, sample.cost()),
-            Self::Scan(scan) => (Always, Usage::Read, Cost::returns(scan.limit.into())),
+            Self::Scan(scan) => (Always, Usage::Read, CostModel::returns(scan.limit.into())),
         }
     }
 

@@ -20,11 +20,11 @@ mod info;
 
 pub use id::{Interval, StreamId};
 
-use crate::command::description::Cost;
-use crate::command::description::demand::WorstCase;
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{CommandError, Description, Keys, Order, Reply, Usage};
+use crate::command::range::Order;
+use crate::command::reply::{CommandError, Reply};
 use crate::version::Since::{self, Always};
 use bytes::Bytes;
 use entries::{Stream, whole};
@@ -207,7 +207,7 @@ impl StreamCommand {
         StreamCommand::One { key, operation: Box::new(operation) }
     }
 
-    pub(super) fn describe(&self) -> Description<'_> {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
             Self::Read { keys, count, reader, .. } => {
@@ -215,18 +215,18 @@ impl StreamCommand {
                 let (usage, most) = if reader.is_some() { (Usage::Update, 1024) } else { (Usage::Read, u64::MAX) };
                 let worst_case =
                     reader.as_ref().map_or(WorstCase::None, |it| WorstCase::adds_pending(*count, &it.consumer));
-                (Keys::Listed(keys), (Always, usage, Cost::returns(most.min(*count)).at_worst(worst_case)))
+                (Keys::Listed(keys), (Always, usage, CostModel::returns(most.min(*count)).at_worst(worst_case)))
             }
-            Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL)),
-            Self::SeeConsumer { keys, .. } => (Keys::Listed(keys), (Always, Usage::Write, Cost::SMALL)),
+            Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, CostModel::SMALL)),
+            Self::SeeConsumer { keys, .. } => (Keys::Listed(keys), (Always, Usage::Write, CostModel::SMALL)),
             Self::LastIds { keys } | Self::Probe { keys, .. } => {
-                (Keys::Listed(keys), (Always, Usage::Read, Cost::SMALL))
+                (Keys::Listed(keys), (Always, Usage::Read, CostModel::SMALL))
             }
         };
         Description { since, keys, usage, sets_expiry: false, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::One { key, operation } => {
                 let mut stream = Stream::open(cx, key)?;
@@ -246,18 +246,24 @@ impl StreamCommand {
 }
 
 impl StreamOperation {
-    fn describe(&self) -> (Since, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, CostModel) {
         match self {
             // An entry can be trimmed only once, so adding it has paid for that.
-            Self::Add { trim: Some(_), .. } => (Always, Usage::Write, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
-            Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => (Always, Usage::Write, Cost::SMALL),
-            Self::Trim(_) => (Always, Usage::Delete, Cost::SMALL.at_worst(WorstCase::DeletesNodes)),
-            Self::Delete(ids) => (Always, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
-            Self::Length => (Always, Usage::Inspect, Cost::SMALL),
-            Self::Range { ids, .. } if ids.first >= ids.last => (Always, Usage::Read, Cost::returns(1)),
-            Self::Range { count, .. } | Self::Info(Ok(Some(count))) => (Always, Usage::Read, Cost::returns(*count)),
-            Self::Info(_) => (Always, Usage::Read, Cost::returns(2)),
-            Self::Groups => (Always, Usage::Read, Cost::examines(64)),
+            Self::Add { trim: Some(_), .. } => {
+                (Always, Usage::Write, CostModel::SMALL.at_worst(WorstCase::DeletesNodes))
+            }
+            Self::Add { .. } | Self::SetId { .. } | Self::CreateGroup { .. } => {
+                (Always, Usage::Write, CostModel::SMALL)
+            }
+            Self::Trim(_) => (Always, Usage::Delete, CostModel::SMALL.at_worst(WorstCase::DeletesNodes)),
+            Self::Delete(ids) => (Always, Usage::Delete, CostModel::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::Length => (Always, Usage::Inspect, CostModel::SMALL),
+            Self::Range { ids, .. } if ids.first >= ids.last => (Always, Usage::Read, CostModel::returns(1)),
+            Self::Range { count, .. } | Self::Info(Ok(Some(count))) => {
+                (Always, Usage::Read, CostModel::returns(*count))
+            }
+            Self::Info(_) => (Always, Usage::Read, CostModel::returns(2)),
+            Self::Groups => (Always, Usage::Read, CostModel::examines(64)),
             Self::Group { operation, .. } => operation.describe(),
         }
     }
@@ -303,26 +309,28 @@ impl StreamOperation {
 }
 
 impl GroupOperation {
-    fn describe(&self) -> (Since, Usage, Cost) {
+    fn describe(&self) -> (Since, Usage, CostModel) {
         match self {
-            Self::SetId(_) | Self::CreateConsumer(_) => (Always, Usage::Write, Cost::SMALL),
+            Self::SetId(_) | Self::CreateConsumer(_) => (Always, Usage::Write, CostModel::SMALL),
             Self::Destroy | Self::DeleteConsumer(_) => {
-                (Always, Usage::Delete, Cost::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(u64::MAX)))
+                (Always, Usage::Delete, CostModel::examines(u64::MAX).at_worst(WorstCase::RewritesNodes(u64::MAX)))
             }
-            Self::Acknowledge(ids) => (Always, Usage::Delete, Cost::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::Acknowledge(ids) => {
+                (Always, Usage::Delete, CostModel::changes(ids.as_ref().map_or(0, Vec::len) as u64))
+            }
             Self::Claim(claim) => {
                 let count = claim.as_ref().map_or(0, |(_, ids, _)| ids.len() as u64);
                 let worst_case =
                     claim.as_ref().map_or(WorstCase::None, |(it, ..)| WorstCase::adds_pending(count, &it.consumer));
-                (Always, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(count) })
+                (Always, Usage::Update, CostModel { returns_values: true, worst_case, ..CostModel::changes(count) })
             }
             Self::AutoClaim { count, claim, .. } => {
                 let worst_case = WorstCase::adds_pending(*count, &claim.consumer);
-                (Always, Usage::Update, Cost { returns_values: true, worst_case, ..Cost::changes(*count) })
+                (Always, Usage::Update, CostModel { returns_values: true, worst_case, ..CostModel::changes(*count) })
             }
-            Self::PendingSummary | Self::Consumers => (Always, Usage::Read, Cost::examines(64)),
-            Self::Pending { count, min_idle_ms: 0, .. } => (Always, Usage::Read, Cost::examines(*count)),
-            Self::Pending { .. } => (Always, Usage::Read, Cost::examines(u64::MAX)),
+            Self::PendingSummary | Self::Consumers => (Always, Usage::Read, CostModel::examines(64)),
+            Self::Pending { count, min_idle_ms: 0, .. } => (Always, Usage::Read, CostModel::examines(*count)),
+            Self::Pending { .. } => (Always, Usage::Read, CostModel::examines(u64::MAX)),
         }
     }
 

@@ -5,14 +5,16 @@ mod subsequence;
 pub use subsequence::SubsequenceOutput;
 
 use super::chunks::{Editor, len_of, read, read_all, read_integer, string};
+use super::float::Float;
 use super::keyspace::{ExpiryRule, set_expiry};
-use crate::command::description::Cost;
+use super::options::{Condition, Expiry, Unmet};
+use crate::command::description::{CostModel, Description, Keys, Usage};
 use crate::command::encoding::shared;
+use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{
-    Action, CommandError, Condition, Description, EventClass, Expiry, Float, Keys, Limit, Reply, Stored, Unmet, Usage,
-    Versioned,
-};
+use crate::command::notification::EventClass;
+use crate::command::reply::{CommandError, Reply, Versioned};
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
@@ -127,13 +129,6 @@ impl Put {
     }
 }
 
-impl From<Put> for Action {
-    #[inline]
-    fn from(command: Put) -> Action {
-        Action::String(StringCommand::Put(command))
-    }
-}
-
 impl StringCommand {
     #[inline(always)]
     pub(in crate::command) fn describe(&self) -> Description<'_> {
@@ -148,54 +143,57 @@ impl StringCommand {
                     Always,
                     Keys::one(&put.key),
                     usage,
-                    Cost { returns_values: put.return_previous, ..Cost::SMALL },
+                    CostModel { returns_values: put.return_previous, ..CostModel::SMALL },
                     put.expiry.is_time(),
                 )
             }
             Self::PutMany { entries, only_if_none_exists } => {
                 let usage = if *only_if_none_exists { Usage::Write } else { Usage::Overwrite };
-                (Always, Keys::Entries(entries), usage, Cost::SMALL, false)
+                (Always, Keys::Entries(entries), usage, CostModel::SMALL, false)
             }
             Self::Read { key } | Self::ReadPart { key, .. } => {
-                (Always, Keys::one(key), Usage::Read, Cost::RETURNS, false)
+                (Always, Keys::one(key), Usage::Read, CostModel::RETURNS, false)
             }
-            Self::ReadMany { keys } => (Always, Keys::Listed(keys), Usage::Read, Cost::RETURNS, false),
-            Self::ReadAndDelete { key } => (Always, Keys::one(key), Usage::Take, Cost::RETURNS, false),
+            Self::ReadMany { keys } => (Always, Keys::Listed(keys), Usage::Read, CostModel::RETURNS, false),
+            Self::ReadAndDelete { key } => (Always, Keys::one(key), Usage::Take, CostModel::RETURNS, false),
             Self::ReadAndExpire { key, expiry } => (
                 Always,
                 Keys::one(key),
                 Usage::Update,
-                Cost { returns_values: true, ..Cost::edits(0, 0) },
+                CostModel { returns_values: true, ..CostModel::edits(0, 0) },
                 expiry.is_time(),
             ),
-            Self::Length { key } => (Always, Keys::one(key), Usage::Inspect, Cost::SMALL, false),
+            Self::Length { key } => (Always, Keys::one(key), Usage::Inspect, CostModel::SMALL, false),
             Self::WritePart { key, offset, .. } => {
-                (Always, Keys::one(key), Usage::Write, Cost::edits(1, *offset), false)
+                (Always, Keys::one(key), Usage::Write, CostModel::edits(1, *offset), false)
             }
             #[cfg(any(test, feature = "testing"))]
             Self::Append { key, .. } if key.starts_with(crate::version::NEXT_VERSION_KEY_PREFIX.as_bytes()) => {
-                (crate::version::Since::Next, Keys::one(key), Usage::Write, Cost::edits(1, 0), false)
+                (crate::version::Since::Next, Keys::one(key), Usage::Write, CostModel::edits(1, 0), false)
             }
-            Self::Append { key, .. } => (Always, Keys::one(key), Usage::Write, Cost::edits(1, 0), false),
-            Self::Increment { key, .. } => (Always, Keys::one(key), Usage::Update, Cost::SMALL, false),
+            Self::Append { key, .. } => (Always, Keys::one(key), Usage::Write, CostModel::edits(1, 0), false),
+            Self::Increment { key, .. } => (Always, Keys::one(key), Usage::Update, CostModel::SMALL, false),
             Self::IncrementFloat { key, by } => {
                 let work_on_values: fn(&[usize]) -> u64 = |lens| Float::work_of_digits(lens[0]);
-                let cost =
-                    Cost { work: Float::work_to_parse(by), work_on_values: Some(work_on_values), ..Cost::RETURNS };
+                let cost = CostModel {
+                    work: Float::work_to_parse(by),
+                    work_on_values: Some(work_on_values),
+                    ..CostModel::RETURNS
+                };
                 (Always, Keys::one(key), Usage::Update, cost, false)
             }
             Self::Subsequence { keys, .. } => (
                 Always,
                 Keys::Listed(keys),
                 Usage::Read,
-                Cost { work_on_values: Some(subsequence::work), ..Cost::SMALL },
+                CostModel { work_on_values: Some(subsequence::work), ..CostModel::SMALL },
                 false,
             ),
         };
         Description { since, keys, usage, sets_expiry, cost }
     }
 
-    pub(super) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
         match self {
             Self::Put(command) => put(cx, command),
             Self::PutMany { entries, only_if_none_exists } => put_many(cx, entries, *only_if_none_exists),

@@ -7,7 +7,7 @@
 //! Backtracking takes a few steps per key byte on ordinary patterns, but one step per pattern element on adversarial
 //! ones. The bit-parallel NFA takes 1/64 of that worst case for any pattern, but has to build a table first.
 
-use crate::command::MAX_CHANNEL_LEN;
+use crate::command::sizes::MAX_CHANNEL_LEN;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 

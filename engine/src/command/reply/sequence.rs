@@ -1,13 +1,9 @@
 //! A reply with many elements, packed into one buffer. A million separate replies would take several times the memory
 //! and the time.
 
+use super::Reply;
 use crate::command::encoding::varint;
-use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{Limit, Reply};
 use std::fmt;
-
-/// The work of packing an item and of encoding it for the client, apart from its bytes.
-const WORK_PER_ITEM: u64 = 16;
 
 /// How a client receives the elements of a [`Sequence`]. In RESP2, all forms are a flat array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,17 +61,14 @@ impl Sequence {
         sequence
     }
 
-    /// Appends an item, and charges it to the command.
+    /// Returns the bytes of the packed items.
     #[inline]
-    pub(in crate::command) fn push(&mut self, cx: &mut Evaluation<'_>, item: Item<'_>) -> Evaluated<()> {
-        let before = self.packed.len();
-        self.pack(item);
-        cx.spend(Limit::Work, WORK_PER_ITEM)?;
-        cx.spend(Limit::ReplyBytes, (self.packed.len() - before) as u64)
+    pub(in crate::command) fn packed_len(&self) -> usize {
+        self.packed.len()
     }
 
     #[inline]
-    fn pack(&mut self, item: Item<'_>) {
+    pub(in crate::command) fn pack(&mut self, item: Item<'_>) {
         let (kind, len, bytes): (u64, usize, &[u8]) = match item {
             Item::Null => (0, 0, &[]),
             Item::Bytes(bytes) => (1, bytes.len(), bytes),

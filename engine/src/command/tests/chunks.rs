@@ -2,7 +2,7 @@
 
 use super::{Session, transaction};
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::evaluate_part;
+use crate::command::execution::evaluate_part;
 use crate::command::family::bitmap::{BitOperator, BitRange, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::family::keyspace::ExpiryRule;
 use crate::command::sizes::CHUNK_LEN;
@@ -11,6 +11,7 @@ use crate::command::{
     Reply, Size, StringCommand, View, check_collection, evaluate,
 };
 use crate::key::{Space, ValueType};
+use crate::testing::plan;
 use crate::testing::state::MapState;
 use crate::testing::strategies::string_history;
 use crate::version::ClusterVersion;
@@ -125,7 +126,7 @@ fn small_change_is_a_small_write() {
         let written: usize = effects.iter().map(len).sum();
         assert!((1..=1280 + chunks * (CHUNK_LEN + 1280)).contains(&written), "{command:?} writes {written} bytes");
         let size = Size { is_chunked: true, ..Size::of_string(MAX_LEN) };
-        assert!(command.estimate(&|_| size).rewritten_bytes <= 3 * CHUNK_LEN, "{command:?}");
+        assert!(super::cost(&command, |_| size).rewritten_bytes <= 3 * CHUNK_LEN, "{command:?}");
         session.run(command);
     }
 }
@@ -207,6 +208,6 @@ fn wrong_chunk_length_is_a_defect_and_a_fault() {
         let state = MapState::from(records);
         let stored = state.stored("k".into()).unwrap().unwrap();
         assert_eq!(check_collection("k".into(), stored, &mut |_| Ok(None)).is_ok(), is_valid, "{chunk_len}");
-        assert_eq!(evaluate(&super::read("k"), &state, session.context).is_ok(), is_valid, "{chunk_len}");
+        assert_eq!(evaluate(&plan(&super::read("k")), &state, session.context).is_ok(), is_valid, "{chunk_len}");
     }
 }

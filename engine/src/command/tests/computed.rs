@@ -117,7 +117,10 @@ fn changed_bits_of_a_plain_string_count_as_rewritten() {
 #[test]
 fn estimates_follow_the_values() {
     let len_of = |key: Key<'_>| crate::command::Size::of_string(if key.name == b"long" { 5000 } else { 0 });
-    let weights = |command: Command| (command.estimate(&len_of).rewritten_bytes, command.work(&len_of));
+    let weights = |command: Command| {
+        let cost = super::cost(&command, len_of);
+        (cost.rewritten_bytes, cost.work)
+    };
     assert_eq!(weights(or("long", 3)), (5000, 15_000));
     assert_eq!(weights(fields("long", 0, FieldAction::Get, 2)), (0, 512));
     assert_eq!(weights(fields("long", 0, FieldAction::Set(1, Overflow::Wrap), 1)), (5000, 256));

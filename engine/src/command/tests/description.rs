@@ -1,5 +1,6 @@
 //! Checks that what a command's description says is true of its evaluation.
 
+use super::cost;
 use super::{read, transaction};
 use crate::command::family::collection::Indexes;
 use crate::command::family::keyspace::Property;
@@ -11,6 +12,7 @@ use crate::command::{
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::testing::plan;
 use crate::testing::state::{MapState, Records};
 use crate::testing::strategies::{Step, history, records};
 use proptest::prelude::{ProptestConfig, proptest};
@@ -72,7 +74,7 @@ fn check_footprint(Step { command, context }: &Step, state: &MapState) -> Outcom
     });
     let is_unconfined = footprint == Footprint::Everything;
     let view: &dyn View = if is_unconfined { state } else { &Confined(state, &named, command) };
-    let (outcome, mut seen) = (evaluate(command, view, *context).unwrap(), BTreeSet::new());
+    let (outcome, mut seen) = (evaluate(&plan(command), view, *context).unwrap(), BTreeSet::new());
     let is_written =
         |key: &KeyBuf| named.get(key) == Some(&Access::Write) || !key.space.is_database() && command.may_reach_nodes();
     for (index, effect) in outcome.effects.iter().enumerate() {
@@ -105,8 +107,11 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
         let shrinks = !is_string(key, value_type) && state.entries().contains_key(key);
         // A take only moves its element.
         let is_moved = key.space == Space::DELIVERIES;
-        assert!(shrinks || is_moved || command.write_kind() > WriteKind::Remove, "{command:?} does not only delete");
-        if command.sets_expiry() {
+        assert!(
+            shrinks || is_moved || plan(command).write_kind() > WriteKind::Remove,
+            "{command:?} does not only delete"
+        );
+        if plan(command).sets_expiry() {
             assert!(
                 expires_at_ms != 0 || !key.space.is_database() || command.is_transaction(),
                 "{command:?} sets no expiry"
@@ -151,43 +156,39 @@ fn check_size(command: &Command) {
     const MAX_DIGEST_LEN: usize = 6;
     let mut len = postcard::to_stdvec(command).unwrap().len();
     command.footprint(&mut |_, _| len += MAX_DIGEST_LEN);
-    assert!(len <= command.size(), "{command:?} takes {len} bytes");
+    assert!(len <= plan(command).size(), "{command:?} takes {len} bytes");
 }
 
 #[test]
-fn estimate_counts_returned_values_and_growth() {
+fn estimate_counts_returned_and_rewritten_values() {
     let estimate = |command: &Command| {
-        let it = command.estimate(&|key| Size::of_string(key.name.len()));
-        [it.returned_values, it.reply_bytes, it.rewritten_bytes, it.growth_bytes]
+        let it = cost(command, |key| Size::of_string(key.name.len()));
+        [it.reply_bytes, it.rewritten_bytes]
     };
     let many = StringCommand::ReadMany { keys: vec!["a".into(), "bb".into(), "a".into()] }.into();
-    assert_eq!(estimate(&many), [3, 4, 0, 0]);
-    assert_eq!(many.estimate(&|_| Size::of_string(usize::MAX)).reply_bytes, MAX_REPLY_LEN);
-    assert_eq!(estimate(&read("key")), [1, 3, 0, 0]);
+    assert_eq!(estimate(&many), [4, 0]);
+    assert_eq!(cost(&many, |_| Size::of_string(1 << 30)).reply_bytes, MAX_REPLY_LEN);
+    assert_eq!(estimate(&read("key")), [3, 0]);
     let put = Put::new(PutMode::Upsert, "k", vec![1; 1000]);
-    assert_eq!(estimate(&put.clone().into()), [0; 4]);
+    assert_eq!(estimate(&put.clone().into()), [0; 2]);
     let swap = Put { return_previous: true, ..put }.into();
-    assert_eq!(estimate(&swap), [1, 1, 0, 0]);
-    assert!((1000..1100).contains(&swap.size()));
+    assert_eq!(estimate(&swap), [1, 0]);
+    assert!((1000..1100).contains(&plan(&swap).size()));
     let write_at = |offset| Command::from(StringCommand::WritePart { key: "k".into(), offset, bytes: "x".into() });
-    assert_eq!(estimate(&write_at(1 << 20)), [0, 0, 1 << 20, 1 << 20]);
-    assert_eq!(write_at(1 << 20).estimate(&|_| Size::of_string(1 << 21)).rewritten_bytes, 1 << 21);
+    assert_eq!(estimate(&write_at(1 << 20)), [0, 1 << 20]);
+    assert_eq!(cost(&write_at(1 << 20), |_| Size::of_string(1 << 21)).rewritten_bytes, 1 << 21);
     let copy =
         KeyspaceCommand::Copy { source: "long".into(), destination: "longer".into(), database: None, replace: true };
-    assert_eq!(estimate(&copy.into()), [0, 0, 4, 4]);
+    assert_eq!(estimate(&copy.into()), [0, 4]);
     let all = transaction(vec![many, swap, write_at(1 << 20), write_at(u64::MAX)]);
-    assert_eq!(estimate(&all), [4, 5, MAX_WRITTEN_LEN, MAX_WRITTEN_LEN]);
+    assert_eq!(estimate(&all), [5, MAX_WRITTEN_LEN]);
 }
 
 #[test]
 fn estimate_of_a_collection_follows_the_elements_visited() {
     let estimate = |command: Command| {
-        let it = command.estimate(&|_| Size {
-            value_len: 256,
-            elements: 1_000_000,
-            data_len: 10_000_000,
-            ..Size::default()
-        });
+        let it =
+            cost(&command, |_| Size { value_len: 256, elements: 1_000_000, data_len: 10_000_000, ..Size::default() });
         (it.reply_bytes, it.rewritten_bytes, it.work > 1_000_000)
     };
     let list = |operation| ListCommand::One { key: "k".into(), operation }.into();

@@ -279,7 +279,9 @@ fn every_variant_has_a_sample() {
                 tags_after(start).into_iter().flat_map(|tag| [0, 1].map(|it| [start, &[tag], &[it; 200]].concat()));
             let commands = probes.filter_map(|probe| postcard::from_bytes::<Command>(&probe).ok());
             // The next version exists only in test builds.
-            for command in commands.filter(|command| ClusterVersion::NEWEST.allow(command.since()).is_ok()) {
+            for command in
+                commands.filter(|command| ClusterVersion::NEWEST.allow(crate::testing::plan(command).since()).is_ok())
+            {
                 assert!(variants(&command).iter().all(|name| sampled.contains(name)), "add a sample like {command:?}");
             }
         }

@@ -118,7 +118,8 @@ impl View for Expired {
 #[test]
 fn random_key_gives_up_without_cancelling_transaction() {
     let (view, commands) = (Expired(Cell::new(0)), picks(1).chain([put("k", "v", Expiry::Never)]));
-    let outcome = evaluate(&transaction(commands.collect()), &view, Session::new().context).unwrap();
+    let outcome =
+        evaluate(&crate::testing::plan(&transaction(commands.collect())), &view, Session::new().context).unwrap();
     let Reply::Transaction(replies) = outcome.reply else { panic!("it commits") };
     assert!(matches!(&replies[..], [Reply::Failed(error), Reply::Written(_)] if error.to_string().contains("expired")));
     assert_eq!(outcome.effects.len(), 1);

@@ -3,7 +3,7 @@
 
 use super::{Session, over, put, transaction};
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::{evaluate_part, evaluate_within};
+use crate::command::execution::{evaluate_part, evaluate_within};
 use crate::command::family::collection::Indexes;
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::family::list::{ListOperation, Side};
@@ -17,6 +17,7 @@ use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use crate::testing::model::Model;
+use crate::testing::plan;
 use crate::testing::state::{MapState, Record};
 use crate::testing::strategies::{records, single_command};
 use crate::version::ClusterVersion;
@@ -93,7 +94,7 @@ impl View for Keys {
 fn pattern_examines_limited_number_of_keys() {
     let query = RangeQuery { pattern: Some(Pattern::Like("_".into())), ..RangeQuery::new(Range::all(), u32::MAX) };
     let command = Command::from(DatabaseCommand::DeleteRange(query));
-    let reply = |keys| evaluate(&command, &Keys(keys), Session::new().context).unwrap().reply;
+    let reply = |keys| evaluate(&plan(&command), &Keys(keys), Session::new().context).unwrap().reply;
     assert!(matches!(reply(MAX_EXAMINED_KEYS), Reply::RangeDeleted { count: 0, .. }));
     assert!(matches!(reply(usize::MAX), Reply::Failed(error) if error.to_string().contains("would be examined")));
 }
@@ -101,7 +102,7 @@ fn pattern_examines_limited_number_of_keys() {
 #[test]
 #[ignore = "slow: takes several seconds"]
 fn effects_are_limited() {
-    let outcome = |command: &Command, keys| evaluate(command, &Keys(keys), Session::new().context).unwrap();
+    let outcome = |command: &Command, keys| evaluate(&plan(command), &Keys(keys), Session::new().context).unwrap();
     let (flush, too_many) = (DatabaseCommand::Flush.into(), Outcome::without_effect(over(Limit::Effects, MAX_EFFECTS)));
     assert_eq!(outcome(&flush, MAX_EFFECTS).effects.len(), MAX_EFFECTS);
     assert_eq!(outcome(&flush, MAX_EFFECTS + 1), too_many);
@@ -143,7 +144,7 @@ proptest! {
     fn every_effect_and_reply_is_charged_once(records in records(), commands in vec(single_command(), 40)) {
         let (state, context) = (MapState::from(records), Session::new().context);
         // A command with an overlong key is rejected before any part of it is evaluated.
-        for command in commands.iter().filter(|command| command.check_keys().is_ok()) {
+        for command in commands.iter().filter(|command| plan(command).check_key_count().is_ok()) {
             check_charges(command, &state, context);
         }
     }
@@ -186,7 +187,7 @@ fn passing_deleted_keys_again_counts_as_work() {
 #[test]
 #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
 fn listing_is_bounded_by_count_except_in_a_large_read() {
-    let list = DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)).into();
+    let list = plan(&DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)).into());
     let reply = |count| evaluate(&list, &Keys(count), Session::new().context).unwrap().reply;
     assert!(matches!(reply(MAX_EXAMINED_KEYS), Reply::Array(keys) if keys.len() == MAX_EXAMINED_KEYS));
     assert!(reply(MAX_EXAMINED_KEYS + 1).is_failure());
@@ -220,7 +221,7 @@ fn only_a_long_removal_may_exceed_the_standard_work() {
         let mut budget = Budget::new(session.context.max_value_len);
         budget.spend(Limit::Work, MAX_WORK - 10_000).unwrap();
         let trim = on_list(ListOperation::Trim(Indexes { start, stop: -1 }));
-        !evaluate_within(&trim, &session.state, session.context, &mut budget, None).unwrap().reply.is_failure()
+        !evaluate_within(&plan(&trim), &session.state, session.context, &mut budget, None).unwrap().reply.is_failure()
     };
     assert!(trims(&session, 1500) && !trims(&session, 500));
 }

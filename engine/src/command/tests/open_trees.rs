@@ -1,7 +1,7 @@
 //! A command must have the same outcome and charges whether or not its trees are already open.
 
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::evaluate_part;
+use crate::command::execution::evaluate_part;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{Command, Context, Limit, ListCommand, OpenTrees};
 use crate::position::Revision;

@@ -2,7 +2,7 @@
 
 use super::Session;
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::evaluate_part;
+use crate::command::execution::evaluate_part;
 use crate::command::family::collection::Indexes;
 use crate::command::family::set::SetOperator;
 use crate::command::family::sorted_set::{Aggregate, Edge, Output, Page, Rule, Selection, SortedSetOperation as Op};

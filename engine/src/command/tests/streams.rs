@@ -2,7 +2,7 @@
 
 use super::Session;
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::evaluate_part;
+use crate::command::execution::evaluate_part;
 use crate::command::family::stream::{
     Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, SEEN_PRECISION_MS, StreamId,
     StreamOperation as Op, Trim,

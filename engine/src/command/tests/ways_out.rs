@@ -2,7 +2,7 @@
 
 use super::{Session, over};
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::evaluate_part;
+use crate::command::execution::evaluate_part;
 use crate::command::family::collection::Indexes;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::sorted_set::{Rule, Selection, SortedSetOperation, Updates};

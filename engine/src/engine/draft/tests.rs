@@ -30,7 +30,7 @@ fn begin(engine: &Arc<Engine>, instance: u64, now_ms: u64) -> Draft {
 }
 
 fn close(draft: &mut Draft) -> Option<(Context, Command)> {
-    Some((draft.context(), draft.close().unwrap()?))
+    Some((draft.context(), draft.close().unwrap()?.into_command()))
 }
 
 fn execute(engine: &Engine, (context, command): (Context, Command)) {
@@ -119,7 +119,7 @@ fn transaction_fits_its_maximum_size() {
         let mut draft = Draft::new(&engine, guard, 500);
         draft.evaluate(&put("key", vec![0; len])).ok()?;
         let (_, command) = close(&mut draft)?;
-        command.is_transaction().then(|| command.size())
+        command.is_transaction().then(|| crate::testing::plan(&command).size())
     });
     assert!((400..=500).contains(&sizes.max().unwrap()));
 }

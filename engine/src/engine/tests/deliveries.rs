@@ -2,7 +2,7 @@
 
 use super::{context, options};
 use crate::command::family::database::FEW_KEYS;
-use crate::command::family::delivery::{DROPPED, DeliverySlot, RETURNED, confirm};
+use crate::command::family::delivery::{DROPPED, DeliverySlot, RETURNED};
 use crate::command::family::keyspace::{ExpiryRule, TimeForm};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
@@ -87,7 +87,7 @@ fn overwritten_delivery_does_not_return() {
 
 #[test]
 fn confirmed_delivery_does_not_return() {
-    for confirmation in [confirm(&[SLOT]), take("empty".into(), Side::Left).into()] {
+    for confirmation in [Command::confirm_deliveries(&[SLOT]), take("empty".into(), Side::Left).into()] {
         let mut bench = Bench::new();
         let late = bench.return_command();
         bench.run(confirmation);
@@ -164,7 +164,7 @@ fn delivery_outlives_flushes_in_draft() {
     for command in large_flushes() {
         assert!(!draft.evaluate(&command).unwrap().is_failure());
     }
-    bench.run(draft.close().unwrap().unwrap());
+    bench.run(draft.close().unwrap().unwrap().into_command());
     assert_eq!(bench.run(bench.return_command()), RETURNED);
     bench.assert_settled(&["a"]);
 }

@@ -98,7 +98,7 @@ impl World {
     fn step(&mut self, step: Step) {
         let expected = self.model.execute(&step.command, step.context);
         // Prefetching must have no observable effect.
-        self.engine.store().prefetch([&step.command].into_iter());
+        self.engine.store().prefetch([&self.engine.store().plan(step.command.clone())].into_iter());
         let reply = self.engine.store().execute(&step.command, step.context).unwrap();
         assert!(agree(&expected, &reply), "{:?}\nexpected {expected:?}\nbut got {reply:?}", step.command);
         self.records.execute(&step.command, step.context);

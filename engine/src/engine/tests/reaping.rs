@@ -173,7 +173,7 @@ fn small_orphans_among_live_trees_share_commands() {
     bench.engine.store().set_adopting(false);
     let commands = bench.search(2000);
     assert!(
-        commands.len() <= 6 && commands.iter().all(|it| it.write_kind() == WriteKind::Remove),
+        commands.len() <= 6 && commands.iter().all(|it| crate::testing::plan(it).write_kind() == WriteKind::Remove),
         "{}",
         commands.len()
     );

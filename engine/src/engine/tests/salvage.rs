@@ -575,7 +575,7 @@ fn failed_salvage_can_be_repeated() {
 
 /// Replaces a command by the records that it changes in `state`.
 fn as_large_call(state: &MapState, Step { command, context }: Step) -> Step {
-    let mut effects = evaluate(&command, state, context).unwrap().effects.to_vec();
+    let mut effects = evaluate(&crate::testing::plan(&command), state, context).unwrap().effects.to_vec();
     effects.sort_by(|one, other| one.key().cmp(&other.key()));
     let apply = Apply { guard: Guard::of(context), effects, messages: Vec::new(), flush: command.flush() };
     Step { command: Action::from(apply).into(), context }

@@ -4,6 +4,7 @@
 //! The reference decodes every tree and writes every record for each command.
 
 use super::full_disk::fill;
+use crate::command::Plan;
 use crate::command::family::collection::Indexes;
 use crate::command::family::keyspace::ExpiryRule;
 use crate::command::family::list::{ListOperation, Side};
@@ -18,6 +19,7 @@ use crate::error::Fault;
 use crate::key::{Key, SegmentId, ValueType};
 use crate::position::{Instance, LogPosition};
 use crate::segment::Totals;
+use crate::testing::plan;
 use crate::testing::strategies::{MAX_VALUE_LEN, history};
 use bytes::Bytes;
 use proptest::prelude::{any, proptest};
@@ -126,14 +128,14 @@ impl Replica {
 
     /// Executes a batch, in runs unless this is the reference. Reads must have the same reply when they run locally.
     fn execute(&mut self, batch: &[(Command, Context)]) -> Vec<Reply> {
-        let mut replies = Vec::new();
+        let (mut replies, plans) = (Vec::new(), plans_of(&self.engine, batch));
         loop {
             let max_len = match self.policy {
                 Policy::Always => 0,
                 Policy::Never => usize::MAX,
                 Policy::Random(random) => (random >> 40) as usize % 20,
             };
-            let rest = batch[replies.len()..].iter().take(max_len).map(|(command, context)| (command, *context));
+            let rest = plans[replies.len()..].iter().take(max_len).map(|(plan, context)| (plan, *context));
             replies.extend(self.on_full_disk(|engine| engine.store().execute_run(rest.clone(), |_| ())));
             let Some((command, context)) = batch.get(replies.len()) else { return replies };
             let reply = self.on_full_disk(|engine| engine.store().execute(command, *context));
@@ -149,6 +151,10 @@ impl Replica {
     fn messages(&self, instance: u64) -> Published {
         self.engine.store().take_published(Instance::new(instance).unwrap(), Instance::ZERO)
     }
+}
+
+fn plans_of(engine: &Engine, batch: &[(Command, Context)]) -> Vec<(Plan, Context)> {
+    batch.iter().map(|(command, context)| (engine.store().plan(command.clone()), *context)).collect()
 }
 
 fn batch_of(instance: u64, now_ms: u64, commands: impl IntoIterator<Item = Command>) -> Vec<(Command, Context)> {
@@ -181,7 +187,7 @@ proptest! {
         for (steps, instance) in steps.chunks(batch_len).zip(1..) {
             let mut commands: Vec<&Command> = steps.iter().flat_map(|step| step.command.parts()).collect();
             let family = |command: &Command| format!("{:?}", std::mem::discriminant(&command.action));
-            commands.sort_by_key(|command| (command.run_key(), family(command)));
+            commands.sort_by_key(|command| (plan(command).run_key().map(|key| key.to_buf()), family(command)));
             let batch = batch_of(instance, steps[0].context.now_ms, commands.into_iter().cloned());
             let expected = (reference.execute(&batch), reference.state(), reference.messages(instance));
             for replica in &mut replicas {
@@ -235,7 +241,7 @@ proptest! {
                     draft.evaluate(command).unwrap();
                     leader.disturb();
                 }
-                drafted.extend(draft.close().unwrap());
+                drafted.extend(draft.close().unwrap().map(Plan::into_command));
             }
             drafted.truncate(committed);
             let expected = follower.execute(&batch_of(instance, now_ms, drafted.iter().map(decoded)));
@@ -268,7 +274,7 @@ proptest! {
                     for part in call.iter().flat_map(|step| step.command.parts()).filter(|part| !part.is_transaction()) {
                         draft.evaluate(part).unwrap();
                     }
-                    batch.extend(draft.close().unwrap().as_ref().map(decoded));
+                    batch.extend(draft.close().unwrap().map(|plan| decoded(plan.command())));
                 }
                 let flushes: Vec<_> = batch.iter().map(Command::flush).collect();
                 replica.execute(&batch_of(instance, guard.now_ms, batch));
@@ -354,7 +360,7 @@ fn commands_that_bypass_the_tree_see_its_changes() {
                     _ => {
                         let mut draft = Draft::new(&replica.engine, guard, 4 << 20);
                         around.iter().for_each(|command| drop(draft.evaluate(command).unwrap()));
-                        draft.close().unwrap().unwrap()
+                        draft.close().unwrap().unwrap().into_command()
                     }
                 };
                 let replies = replica.execute(&batch_of(2, 1000, std::iter::once(command).chain(after.clone())));
@@ -382,7 +388,9 @@ fn run_writes_each_record_once_and_ends_before_a_failure() {
     let (store, fails) =
         (replica.engine.store(), on_list("list", ListOperation::Set { index: Some(999), element: "".into() }));
     let batch = batch_of(1, 1000, [vec![push("list"); 200], vec![fails, push("list")]].concat());
-    let replies = store.execute_run(batch.iter().map(|(command, context)| (command, *context)), |_| ()).unwrap();
+    let replies = store
+        .execute_run(plans_of(&replica.engine, &batch).iter().map(|(plan, context)| (plan, *context)), |_| ())
+        .unwrap();
     assert_eq!(replies, Vec::from_iter((1..=200).map(Reply::Integer)));
     assert_eq!(store.written_bytes(), store.live_bytes());
 }

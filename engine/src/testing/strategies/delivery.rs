@@ -2,7 +2,7 @@
 
 use super::collection::key_with;
 use super::{Step, databases, in_database, list, revision};
-use crate::command::family::delivery::{DeliverySlot, confirm};
+use crate::command::family::delivery::DeliverySlot;
 use crate::command::family::list::Side;
 use crate::command::{Action, Command, DatabaseCommand, DeliveryCommand, Transaction};
 use crate::position::Revision;
@@ -35,7 +35,7 @@ pub(super) fn command() -> BoxedStrategy<Command> {
         16 => in_database(list::command()),
         12 => in_database(take),
         8 => in_database(put_back),
-        2 => vec(slot(), 1..3).prop_map(|slots| confirm(&slots)),
+        2 => vec(slot(), 1..3).prop_map(|slots| Command::confirm_deliveries(&slots)),
         1 => in_database(Just(DatabaseCommand::Flush)),
         1 => in_database(Just(flush_each)),
     ]

@@ -109,9 +109,10 @@ fn write_whose_key_has_grown_fails_only_if_space_is_short() {
     let append = Command::from(StringCommand::Append { key: "k".into(), bytes: "x".into() });
     let run = |headroom| {
         let admission = Bench::new([report(headroom, 1000); 2]).admission;
+        let append = admission.engine.store().plan(append.clone());
         let reserve = || {
-            let (demand, growth) = admission.estimate(&append, append.size());
-            admission.reserve(demand, Basis::Estimated, growth)
+            let (cost, growth) = admission.estimate(&append, 0);
+            admission.reserve(cost.demand, Basis::Estimated, growth)
         };
         let (mut limited, mut batch) = (append.clone(), None);
         reserve().unwrap().add_to_batch(&mut limited, 1, &mut batch);
@@ -122,7 +123,7 @@ fn write_whose_key_has_grown_fails_only_if_space_is_short() {
         };
         // Another replica has admitted this write at the same time.
         execute(&Put::new(PutMode::Upsert, "k", vec![0; 1 << 20]).into(), 0);
-        let reply = execute(&limited, 1);
+        let reply = execute(limited.command(), 1);
         batch.unwrap().end(&Ok(vec![reply.clone()]));
         (reply, admission.engine.store().size_of(b"k"[..].into()).value_len, reserve().err())
     };
@@ -199,11 +200,11 @@ fn estimate_sees_the_growth_by_writes_in_flight() {
     let admission = Bench::new([report(900, 1000); 2]).admission;
     let append = |key: &'static str| {
         let command = Command::from(StringCommand::Append { key: key.into(), bytes: "x".into() });
-        admission.estimate(&command, command.size()).0.disk / MIB
+        admission.estimate(&admission.engine.store().plan(command), 0).0.demand.disk / MIB
     };
     let set = Command::from(Put::new(PutMode::Upsert, "k", vec![0; 1 << 20]));
-    let (demand, growth) = admission.estimate(&set, set.size());
-    let reservation = admission.reserve(demand, Basis::Estimated, growth).unwrap();
+    let (cost, growth) = admission.estimate(&admission.engine.store().plan(set), 0);
+    let reservation = admission.reserve(cost.demand, Basis::Estimated, growth).unwrap();
     assert_eq!((append("k"), append("other")), (1, 0));
     drop(reservation);
     assert_eq!(append("k"), 0);

@@ -5,7 +5,7 @@ use crate::batch::round::{CallOutcome, Round, SubmissionReply};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::paxos::{Configuration, Heartbeat, Leadership, ReplicaId, SessionNumber};
 use bytes::Bytes;
-use skink_engine::command::{Command, Footprint, PendingWrite, ReadTime, Reply, Stored};
+use skink_engine::command::{Footprint, PendingWrite, Plan, ReadTime, Reply, Stored};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Incoming};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash, Space};
@@ -83,14 +83,14 @@ impl ReadView {
         matches!(self, ReadView::Now | ReadView::Pending(_))
     }
 
-    /// Executes a released read, as [`Store::read_local`](skink_engine::engine::Store::read_local) does.
+    /// Executes a released read, as [`Store::read_plan`](skink_engine::engine::Store::read_plan) does.
     ///
     /// # Errors
     /// Fails on corruption or an IO error.
-    pub fn read_local(&self, engine: &Engine, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+    pub fn read_local(&self, engine: &Engine, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
         match self {
-            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.store().read_local(command, time),
-            ReadView::Pending(write) => write.read_local(command, time),
+            ReadView::Later | ReadView::Held(_) | ReadView::Now => engine.store().read_plan(plan, time),
+            ReadView::Pending(write) => write.read_local(plan, time),
         }
     }
 
@@ -140,17 +140,19 @@ pub enum ReadSet {
 
 impl ReadSet {
     /// Returns the keys that a command accesses.
-    pub fn of(command: &Command, hash: impl Fn(Key<'_>) -> KeyHash) -> ReadSet {
-        let mut keys: SmallVec<[Key<'_>; 1]> = SmallVec::new();
-        match command.footprint(&mut |key, _| keys.push(key)) {
-            Footprint::Keys => ReadSet::keys(keys, hash),
+    pub fn of(plan: &Plan) -> ReadSet {
+        match plan.footprint() {
+            Footprint::Keys => ReadSet::distinct(plan.keys().map(|it| ReadKey::new(it.hash, it.key)).collect()),
             Footprint::Everything => ReadSet::Everything,
         }
     }
 
     /// Builds a read set from keys, removing duplicates.
     pub fn keys<'k>(keys: impl IntoIterator<Item = Key<'k>>, hash: impl Fn(Key<'_>) -> KeyHash) -> ReadSet {
-        let mut keys: SmallVec<[ReadKey; 1]> = keys.into_iter().map(|key| ReadKey::new(hash(key), key)).collect();
+        ReadSet::distinct(keys.into_iter().map(|key| ReadKey::new(hash(key), key)).collect())
+    }
+
+    fn distinct(mut keys: SmallVec<[ReadKey; 1]>) -> ReadSet {
         keys.sort_unstable();
         keys.dedup();
         ReadSet::Keys(keys)

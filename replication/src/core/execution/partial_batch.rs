@@ -8,9 +8,9 @@ use crate::parallelizer::work::Work;
 use crate::parallelizer::work::{Executor, ReplyBudget};
 use crate::paxos::Rule;
 use crate::types::header::Header;
-use skink_engine::command::{self, Command, Footprint, PendingWrite, Reply};
+use skink_engine::command::{self, Footprint, PendingWrite, Plan, Reply};
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
+use skink_engine::key::KeyHash;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::BodyReader;
 use smallvec::SmallVec;
@@ -33,13 +33,13 @@ pub(crate) enum LocalReads {
 }
 
 impl LocalReads {
-    pub(crate) fn of(commands: &[LocalCommand], hash: impl Fn(Key<'_>) -> KeyHash) -> LocalReads {
+    pub(crate) fn of(commands: &[LocalCommand]) -> LocalReads {
         if commands.iter().all(|local| local.is_ordered) {
             return LocalReads::None;
         }
         let mut keys = Vec::new();
         for local in commands {
-            let Some(touches) = keys_of_command(&local.command, &hash) else { return LocalReads::Everything };
+            let Some(touches) = keys_of_command(&local.plan) else { return LocalReads::Everything };
             keys.extend(touches.iter().map(|key| key.digest()));
         }
         keys.sort_unstable();
@@ -77,11 +77,11 @@ impl Loaded {
             Some(own) => (Some(own.commands.clone()), true),
             None => (ordering.read_commands(cx, instance, header, payload, reader)?, false),
         };
-        Ok(commands.map(|commands| (Loaded::new(commands, |key| cx.engine.store().hash(key)), is_own)))
+        Ok(commands.map(|commands| (Loaded::new(commands), is_own)))
     }
 
-    pub(crate) fn new(commands: Vec<LocalCommand>, hash: impl Fn(Key<'_>) -> KeyHash) -> Loaded {
-        let mut touches: Vec<_> = commands.iter().map(|local| keys_of_command(&local.command, &hash)).collect();
+    pub(crate) fn new(commands: Vec<LocalCommand>) -> Loaded {
+        let mut touches: Vec<_> = commands.iter().map(|local| keys_of_command(&local.plan)).collect();
         let mut accessors = Vec::with_capacity(touches.len());
         for (keys, number) in touches.iter_mut().zip(0..) {
             let Some(keys) = keys else { continue };
@@ -91,7 +91,7 @@ impl Loaded {
         }
         accessors.sort_unstable();
         accessors.dedup();
-        let bytes = commands.iter().map(|local| local.command.size() + size_of::<LocalCommand>()).sum();
+        let bytes = commands.iter().map(|local| local.plan.memory() + size_of::<LocalCommand>()).sum();
         let mut ordered = 0_u16;
         let indexes = commands.iter().map(|local| {
             let index = ordered;
@@ -106,8 +106,8 @@ impl Loaded {
         self.bytes
     }
 
-    pub(crate) fn command(&self, number: usize) -> Option<&Command> {
-        self.commands.get(number).map(|local| &local.command)
+    pub(crate) fn plan(&self, number: usize) -> Option<&Plan> {
+        self.commands.get(number).map(|local| &local.plan)
     }
 
     /// Returns the indexes of the commands that access a key.
@@ -126,7 +126,7 @@ impl Loaded {
 
     /// Returns whether a command is a blind write, which does not depend on the current values of its keys.
     pub(crate) fn is_blind(&self, number: usize) -> bool {
-        self.commands.get(number).is_some_and(|local| local.command.is_blind())
+        self.commands.get(number).is_some_and(|local| local.plan.is_blind())
     }
 
     /// Returns the distinct key digests of all commands, or `None` if one of them accesses all keys.
@@ -138,10 +138,8 @@ impl Loaded {
 }
 
 /// Returns the keys of a command, or `None` if it accesses all keys.
-pub(crate) fn keys_of_command(command: &Command, hash: &impl Fn(Key<'_>) -> KeyHash) -> Option<SmallVec<[KeyHash; 1]>> {
-    let mut keys = SmallVec::new();
-    let footprint = command.footprint(&mut |key, _| keys.push(hash(key)));
-    (footprint == Footprint::Keys).then_some(keys)
+pub(crate) fn keys_of_command(plan: &Plan) -> Option<SmallVec<[KeyHash; 1]>> {
+    (plan.footprint() == Footprint::Keys).then(|| plan.hashes().map(|(hash, _)| hash).collect())
 }
 
 /// Tracks which commands of a batch have been executed.
@@ -229,7 +227,7 @@ impl PartialBatch {
             now_ms: work.time_ms,
             max_value_len: cx.engine.format().shape.max_value_len as usize,
         };
-        let evaluate = || PendingWrite::of(&loaded.commands[number].command, context);
+        let evaluate = || PendingWrite::of(&loaded.commands[number].plan, context);
         loaded.pending.entry(number).or_insert_with(evaluate).only(key.key())
     }
 
@@ -246,7 +244,7 @@ impl PartialBatch {
         let local = &loaded.commands[number];
         let revision = work.instance.revision(loaded.indexes[number]);
         let lap = local.start_lap();
-        let reply = executor.execute(&local.command, revision, work.time_ms)?;
+        let reply = executor.execute(&local.plan, revision, work.time_ms)?;
         drop(lap);
         if let Some(slot) = self.replies.as_mut().and_then(|replies| replies.get_mut(number)) {
             *slot = Some(self.room.keep(reply));

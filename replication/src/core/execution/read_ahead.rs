@@ -10,6 +10,7 @@
 use crate::batch::{self, LocalCommand};
 use crate::thread::{ReaderThread, wal_reader};
 use crate::types::header::Header;
+use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use skink_engine::position::LogPosition;
 use skink_engine::wal::LogFiles;
@@ -55,10 +56,12 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Creates a prefetcher for the WAL `files`.
-    pub fn new(files: Arc<LogFiles>) -> ReadAhead {
-        let reader =
-            ReaderThread::new("skink-read-ahead", MAX_GROUPS, move |wanted, results| read(&files, wanted, results));
+    /// Creates a prefetcher for the engine's WAL.
+    pub fn new(engine: &Engine) -> ReadAhead {
+        let (files, seed) = (Arc::clone(engine.log_files()), engine.store().seed());
+        let reader = ReaderThread::new("skink-read-ahead", MAX_GROUPS, move |wanted, results| {
+            read(&files, seed, wanted, results)
+        });
         ReadAhead { reader, last: 0, here: VecDeque::new(), batches: 0, taken: 0 }
     }
 
@@ -124,7 +127,7 @@ impl ReadAhead {
 }
 
 /// Runs until either channel is closed.
-fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender<Vec<Decoded>>) {
+fn read(files: &LogFiles, seed: u64, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender<Vec<Decoded>>) {
     let mut read = wal_reader(files);
     while let Ok(batches) = wanted.recv() {
         let (mut group, mut bytes) = (Vec::with_capacity(GROUP), 0);
@@ -132,8 +135,8 @@ fn read(files: &LogFiles, wanted: &Receiver<Vec<OldBatch>>, results: &SyncSender
         for OldBatch { number, header, position } in batches {
             // In-order execution reads a payload again if this fails, and reports the fault with its position.
             let body = read(position).filter(|body| batch::plain_len(body) <= MAX_BYTES);
-            let commands = body.and_then(|body| batch::commands(&header, &body.into(), Fault::refused).ok());
-            let len = commands.iter().flatten().map(|local| local.command.size()).sum::<usize>();
+            let commands = body.and_then(|body| batch::commands(&header, &body.into(), seed, Fault::refused).ok());
+            let len = commands.iter().flatten().map(|local| local.plan.memory()).sum::<usize>();
             bytes += len;
             left -= 1;
             group.push(Decoded { number, commands });
@@ -160,7 +163,7 @@ mod tests {
     fn batch(number: u64) -> OldBatch {
         let id = BatchId { proxy: 1, incarnation: 1, sequence: number };
         let content =
-            Content::Commands { digests: Digests::Everything, payload_len: 9, payload_crc: 9, max_written: 0 };
+            Content::Commands { digests: Digests::Everything, payload_len: 9, payload_crc: 9, max_written: 0, work: 0 };
         let header = Arc::new(Header { id, time_ms: 0, content });
         OldBatch { number, header, position: LogPosition::new(1 << 40) }
     }
@@ -171,7 +174,7 @@ mod tests {
         let options =
             EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1 << 10, ..Default::default() };
         let (engine, _) = Engine::open(environment, Path::new("/data"), options).unwrap();
-        let mut ahead = ReadAhead::new(Arc::clone(engine.log_files()));
+        let mut ahead = ReadAhead::new(&engine);
         assert!(ahead.take(1).is_none() && ahead.has_capacity());
         let last = 2 * MAX_BATCHES as u64;
         ahead.ask(last, (5..).map(|number| batch(2 * number)).take_while(|it| it.number < last).collect());

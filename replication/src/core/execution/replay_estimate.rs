@@ -4,15 +4,11 @@
 //! checkpoint, however many they are. A small table finds the hot keys: each slot holds a weighted majority vote among
 //! the keys that map to it.
 
-use crate::types::header::{Content, Digests, Header};
+use crate::types::header::{Content, Digests, Header, WORK_PER_WEIGHT};
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Nanoseconds to replay a batch, and each command or key in it. A payload byte takes one more, and so does a unit of
-/// work on collections.
-const BATCH_NS: u64 = 12_000;
-const COMMAND_NS: u64 = 1_250;
 const SLOTS: usize = 4096;
 /// A vote against a slot's key counts only as one part in this many, so that two hot keys do not cancel each other.
 const RIVAL_PART: u64 = 4;
@@ -38,8 +34,8 @@ impl ReplayEstimate {
     }
 
     /// Adds an executed batch. Each key is charged for all of it, because a payload is decoded as a whole.
-    pub(super) fn add(&mut self, header: &Header, commands: usize, work: u64) {
-        let ns = BATCH_NS + COMMAND_NS * commands.max(header.key_count()) as u64 + header.payload_len() + work;
+    pub(super) fn add(&mut self, header: &Header, collection_work: u64) {
+        let ns = header.work() + collection_work;
         let Content::Commands { digests: Digests::Keys(keys), .. } = &header.content else {
             self.barrier_ns += ns;
             return;
@@ -73,9 +69,6 @@ pub(crate) struct RecentWork {
 }
 
 impl RecentWork {
-    /// The units of work that take as long to replay as a batch of [weight](Header::weight) 1 with its 16 keys.
-    const PER_WEIGHT: u64 = BATCH_NS + 16 * COMMAND_NS;
-
     /// Charges a batch with the growth of the engine's count to `total`, and returns it. Of batches that run in
     /// parallel, the first is charged for all. Only the last `kept` batches are remembered.
     pub(super) fn add(&mut self, instance: Instance, total: u64, kept: usize) -> u64 {
@@ -90,24 +83,32 @@ impl RecentWork {
     /// Returns what the work after an instance adds to the [weight](Header::weight) of those batches.
     pub(crate) fn weight_after(&self, instance: Instance) -> usize {
         let work: u64 = self.batches.iter().filter(|(at, _)| *at > instance).map(|(_, work)| work).sum();
-        (work / Self::PER_WEIGHT) as usize
+        (work / WORK_PER_WEIGHT) as usize
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{BATCH_NS, COMMAND_NS, ReplayEstimate, SLOTS};
+    use super::{ReplayEstimate, SLOTS};
     use crate::types::header::{AccessKind, BatchId, Content, Digests, Header, KeyDigests};
 
     /// Returns the longest wait after 1,000 batches, in percent of their whole replay.
     fn percent(digests_of: impl Fn(u32) -> Digests) -> u64 {
         let (mut estimate, id) = (ReplayEstimate::new(), BatchId { proxy: 1, incarnation: 1, sequence: 1 });
+        let mut total_ns = 0;
         for batch in 0..1000 {
-            let content =
-                Content::Commands { payload_len: 0, payload_crc: 0, max_written: 0, digests: digests_of(batch) };
-            estimate.add(&Header { id, time_ms: 0, content }, 600, 0);
+            let content = Content::Commands {
+                payload_len: 0,
+                payload_crc: 0,
+                max_written: 0,
+                work: 600_000,
+                digests: digests_of(batch),
+            };
+            let header = Header { id, time_ms: 0, content };
+            estimate.add(&header, 0);
+            total_ns += header.work();
         }
-        estimate.longest().as_nanos() as u64 * 100 / (1000 * (BATCH_NS + 600 * COMMAND_NS))
+        estimate.longest().as_nanos() as u64 * 100 / total_ns
     }
 
     /// Returns the `hot` keys, and 500 of 100,000 others.

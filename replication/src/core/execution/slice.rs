@@ -302,7 +302,7 @@ impl Execution {
         self.progress.deliver(instance, header);
         ordering.payloads.forget(&header.id);
         let work = self.recent_work.add(instance, cx.engine.store().collection_work(), cx.options.handoff.lag);
-        self.replay.add(header, commands, work);
+        self.replay.add(header, work);
         self.totals.cost += header.cost();
         self.totals.batches += 1;
         self.totals.commands += commands as u64;
@@ -437,8 +437,8 @@ impl Execution {
 /// of a script round, and the command with which a proxy has closed the batch.
 fn long_commands_len(commands: &[LocalCommand]) -> usize {
     let Some((last, earlier)) = commands.split_last() else { return 0 };
-    let drafted = earlier.iter().take_while(|local| local.command.guard().is_some());
-    drafted.chain([last]).map(|local| local.command.encoded_len()).sum()
+    let drafted = earlier.iter().take_while(|local| local.plan.command().guard().is_some());
+    drafted.chain([last]).map(|local| local.plan.encoded_len()).sum()
 }
 
 /// Returns where to read a batch that has yet to be executed and whose payload is only in the WAL.

@@ -55,7 +55,7 @@ impl Waiter {
 impl Outstanding {
     /// Returns the size of the payload, which may be compressed, plus that of the uncompressed commands.
     fn bytes(&self) -> usize {
-        *self.bytes.get_or_init(|| self.payload.len() + self.commands.iter().map(|it| it.command.size()).sum::<usize>())
+        *self.bytes.get_or_init(|| self.payload.len() + self.commands.iter().map(|it| it.plan.size()).sum::<usize>())
     }
 
     /// Splits the batch into its commands and its waiter.
@@ -247,6 +247,7 @@ mod tests {
     use super::{LocalBatch, LocalCommand, OwnBatches};
     use crate::types::header::{BatchId, Content, Header};
     use skink_engine::command::{Command, Put, PutMode};
+    use skink_engine::testing::plan;
 
     #[test]
     fn batch_stays_given_up_until_decided() {
@@ -267,7 +268,7 @@ mod tests {
         for _ in 0..2 {
             assert!(!own.are_given_up());
             let put = Put::new(PutMode::Upsert, "k", vec![0; super::MAX_UNAWAITED / 2]);
-            let commands = vec![LocalCommand::ordered(Command::from(put))];
+            let commands = vec![LocalCommand::ordered(plan(&Command::from(put)))];
             let payload = "compressed".into();
             let batch = LocalBatch { proxy: 7, commands, content: Content::CheckpointMarker, payload };
             let id = own.add(7, batch, 1, Some(Box::new(drop)), 0);

@@ -12,7 +12,7 @@ use crate::core::peers::message::PeerMessage;
 use crate::paxos::{Leadership, ReplicaId, Request};
 use crate::types::header::{BatchId, Content, Header};
 use bytes::Bytes;
-use skink_engine::command::Command;
+use skink_engine::command::Plan;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
@@ -48,9 +48,9 @@ impl Ordering {
     // ---- on every replica ----
 
     /// Builds a batch of the node's own commands.
-    pub(crate) fn own_batch(&mut self, cx: &Context, commands: Vec<Command>) -> LocalBatch {
-        let commands: Vec<LocalCommand> = commands.into_iter().map(LocalCommand::ordered).collect();
-        let (content, payload) = self.encoder.encode(&commands, |key| cx.engine.store().hash(key));
+    pub(crate) fn own_batch(&mut self, plans: Vec<Plan>) -> LocalBatch {
+        let commands: Vec<LocalCommand> = plans.into_iter().map(LocalCommand::ordered).collect();
+        let (content, payload) = self.encoder.encode(&commands);
         LocalBatch { proxy: 0, commands, content, payload }
     }
 

@@ -35,7 +35,7 @@ use crate::recovery::Recovery;
 use crate::types::header::Content;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::{Action, Command, CommandError, Guard, Reply, ScriptId, Transaction};
+use skink_engine::command::{Action, CommandError, Guard, Plan, Reply, ScriptId, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -412,7 +412,7 @@ impl Rounds {
         // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them
         // takes could have expired before it is acknowledged.
         if self.is_round_long() {
-            let empty = ordering.own_batch(cx, Vec::new());
+            let empty = ordering.own_batch(Vec::new());
             ordering.submit(cx, gate, ROUND_PROXY, empty, None);
         }
         next
@@ -547,18 +547,18 @@ fn round_batch(
     cx: &Context,
     ordering: &mut Ordering,
     guard: Guard,
-    mut transactions: Vec<Command>,
+    mut transactions: Vec<Plan>,
     encoded: Option<(Content, Bytes)>,
 ) -> LocalBatch {
     // Even without writes, only the log can confirm that the state was current, and fix the time (L3).
     if transactions.is_empty() {
-        transactions.push(Transaction::guarded(guard, Vec::new()).into());
+        transactions.push(cx.engine.store().plan(Transaction::guarded(guard, Vec::new()).into()));
     }
     // Only tests disable the rule, to show that their checkers notice.
     if !cx.options.order.rules.hold(Rule::GuardRounds) {
-        for command in &mut transactions {
-            if let Action::Transaction(transaction) = &mut command.action {
-                transaction.guard = None;
+        for plan in &mut transactions {
+            if let Action::Transaction(transaction) = &plan.command().action {
+                *plan = cx.engine.store().plan(Transaction { guard: None, ..transaction.clone() }.into());
             }
         }
     }
@@ -567,7 +567,7 @@ fn round_batch(
             let commands = transactions.into_iter().map(LocalCommand::ordered).collect();
             LocalBatch { proxy: 0, commands, content, payload }
         }
-        None => ordering.own_batch(cx, transactions),
+        None => ordering.own_batch(transactions),
     }
 }
 

@@ -130,6 +130,11 @@ impl Runaways {
                 *text += &format!("; for the next {seconds} s, this {subject} has a time limit of {short_ms} ms");
             }
         }
+        if let (Some(Completed { reply, script: None, .. }), Some(Cause::Kill)) = (calls.last_mut(), interruption)
+            && let Err(Refusal::Rejected(text)) = reply
+        {
+            *reply = Err(Refusal::Killed(std::mem::take(text)));
+        }
         for call in calls {
             if let (Err(Refusal::Rejected(text)), Some(script)) = (&call.reply, call.script) {
                 let run_ms = u32::try_from(call.run_time.as_millis()).unwrap_or(u32::MAX);

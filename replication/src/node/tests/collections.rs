@@ -3,7 +3,6 @@
 use super::cluster::{Cluster, ENGINE};
 use super::handoff::{busy, report, write};
 use super::network_delay::round_trips;
-use crate::batch::LocalCommand;
 use crate::core::peers::message::handoff::Handoff;
 use crate::node::message::PeerMessage;
 use crate::recovery::RecoveryMode;
@@ -98,8 +97,7 @@ fn finish(mut cluster: Cluster) {
 
 /// Returns the round trips until replica 3 answers a batch, and the keys that it has requested.
 fn cost(mut cluster: Cluster, commands: Vec<Command>) -> (usize, usize) {
-    let local = |command: Command| LocalCommand { is_ordered: !command.is_read_only(), command, stopwatch: None };
-    let answer = cluster.submit(3, commands.into_iter().map(local).collect());
+    let answer = cluster.submit_with_local_reads(3, commands);
     let taken = round_trips(&mut cluster, |_| answer.lock().is_some());
     assert!(!answer.lock().take().unwrap().unwrap().iter().any(Reply::is_failure));
     let pulled = report(&mut cluster, 3).pulled_keys as usize;
@@ -240,7 +238,7 @@ fn node_that_the_donor_lacks_is_corruption() {
         core.cx.engine.store().handoff_receiver().disown(&nodes, core.executed().revision(0)).unwrap();
     }
     restart(&mut cluster);
-    cluster.submit(3, vec![LocalCommand { command: get("new"), is_ordered: false, stopwatch: None }]);
+    cluster.submit_with_local_reads(3, vec![get("new")]);
     cluster.until("it restarts", |cluster| cluster.began_again == [3]);
     let repairs = cluster.node(3).repairs();
     assert!(repairs.repairs().any(|repair| repair.reason.contains("T2")), "{repairs:?}");

@@ -1,7 +1,6 @@
 //! Which work happens before a cycle's WAL write, and which after it.
 
 use super::cluster::{Cluster, id};
-use crate::batch::LocalCommand;
 use skink_engine::command::{Command, MAX_KEY_LEN, Put, PutMode};
 
 /// Returns an idle cluster and its leader.
@@ -85,7 +84,7 @@ fn large_backlog_executes_before_short_write() {
     let follower = leader % 3 + 1;
     let before = cluster.node(follower).executed();
     let put = |number| Command::from(Put::new(PutMode::Upsert, format!("{number}"), "v"));
-    cluster.submit(leader, (0..600).map(|number| LocalCommand::ordered(put(number))).collect());
+    cluster.submit(leader, (0..600).map(put).collect());
     vote(&mut cluster, leader);
     cluster.write(leader, "second");
     cluster.cycle(id(leader));

@@ -1,7 +1,6 @@
 //! Early checkpoints bound the commands that a hot key replays, and spare other workloads and absent peers.
 
 use super::cluster::Cluster;
-use crate::batch::LocalCommand;
 use crate::core::options::{DEFAULT_CHECKPOINT_LOG_BYTES, RecoveryMode};
 use skink_engine::command::{Command, StringCommand};
 use skink_engine::position::Instance;
@@ -22,7 +21,7 @@ fn start(members: u8, recovery: RecoveryMode) -> Cluster {
 fn increment(cluster: &mut Cluster, batches: usize, len: usize, keys: usize) {
     for batch in 0..batches {
         let command = Command::from(StringCommand::Increment { key: (batch % keys).to_string().into(), by: 1 });
-        let commands = (0..len).map(|_| LocalCommand::ordered(command.clone()));
+        let commands = (0..len).map(|_| command.clone());
         let answer = cluster.submit(1, commands.collect());
         if len > 1 || (batch + 1) % 100 == 0 {
             cluster.until("the batch is executed", |_| matches!(*answer.lock(), Some(Ok(_))));

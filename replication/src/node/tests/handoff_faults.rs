@@ -2,13 +2,11 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, missed, report, slow, write};
-use crate::batch::LocalCommand;
 use crate::node::ReadAhead;
 use crate::node::ReadyReads;
 use crate::paxos::{Barrier, CycleNumber, Delivered, DeliveredContent};
 use crate::repair_log::RepairKind;
 use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, StringCommand, Transaction};
-use std::sync::Arc;
 
 /// Returns a cluster with a slow hand-off in progress.
 pub(super) fn begun() -> Cluster {
@@ -41,9 +39,7 @@ fn multi_key_read_after_write_blocks_nothing() {
     let mut cluster = begun();
     let put = Command::from(Put::new(PutMode::Upsert, "new", "new"));
     let keys = ["busy/7", "quiet"].map(Into::into).to_vec();
-    let commands = [(put, true), (Command::from(StringCommand::ReadMany { keys }), false)];
-    let batch = commands.map(|(command, is_ordered)| LocalCommand { command, is_ordered, stopwatch: None }).to_vec();
-    let answer = cluster.submit(3, batch);
+    let answer = cluster.submit_with_local_reads(3, vec![put, StringCommand::ReadMany { keys }.into()]);
     serves(&mut cluster, "other", "busy/9");
     cluster.until("both are answered", |_| answer.lock().is_some());
     assert!(answer.lock().take().unwrap().is_ok_and(|replies| replies.len() == 2));
@@ -76,8 +72,8 @@ fn not_serving_while_blocked_on_whole_state() {
 #[test]
 fn no_read_ahead_during_handoff() {
     let mut cluster = begun();
-    let files = Arc::clone(cluster.node(3).core.cx.engine.log_files());
-    cluster.node(3).set_read_ahead(ReadAhead::new(files));
+    let read_ahead = ReadAhead::new(&cluster.node(3).core.cx.engine);
+    cluster.node(3).set_read_ahead(read_ahead);
     write(&mut cluster, &busy(400));
     cluster.run(5);
     assert!(!report(&mut cluster, 3).is_done);

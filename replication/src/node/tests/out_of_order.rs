@@ -2,7 +2,6 @@
 
 use super::cluster::{Cluster, id};
 use super::handoff::{busy, write};
-use crate::batch::LocalCommand;
 use crate::recovery::RecoveryMode;
 use skink_engine::command::{Command, Expiry, KeyspaceCommand, Put, PutMode, Reply};
 
@@ -22,7 +21,7 @@ fn back_after(meanwhile: impl FnOnce(&mut Cluster)) -> Cluster {
 }
 
 fn replies(cluster: &mut Cluster, number: u8, commands: Vec<Command>) -> Vec<Reply> {
-    let answer = cluster.submit(number, commands.into_iter().map(LocalCommand::ordered).collect());
+    let answer = cluster.submit(number, commands);
     cluster.until("it is answered", |_| answer.lock().is_some());
     answer.lock().take().unwrap().unwrap()
 }

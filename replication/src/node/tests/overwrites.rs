@@ -1,7 +1,8 @@
 //! Blind overwrites need no mutual order: new ones overtake old ones, and a read needs only the last one.
 
+use super::cluster::Answer;
 use super::cluster::Cluster;
-use crate::batch::LocalCommand;
+use crate::batch::BatchOutcome;
 use crate::node::{ReadBatch, ReadyReads};
 use crate::recovery::RecoveryMode;
 use bytes::Bytes;
@@ -84,15 +85,15 @@ fn read(cluster: &mut Cluster, key: &str) -> Option<Bytes> {
     seen.lock().take().unwrap()
 }
 
-/// Executes a batch as a client of replica 3 and returns the replies.
-fn replies(cluster: &mut Cluster, commands: Vec<LocalCommand>) -> Vec<Reply> {
-    let answer = cluster.submit(3, commands);
+/// Waits for the replies of a batch.
+fn replies(cluster: &mut Cluster, answer: Answer<BatchOutcome>) -> Vec<Reply> {
     cluster.until("it is answered", |_| answer.lock().is_some());
     answer.lock().take().unwrap().unwrap()
 }
 
 fn reply(cluster: &mut Cluster, command: Command) -> Reply {
-    replies(cluster, vec![LocalCommand::ordered(command)]).remove(0)
+    let answer = cluster.execute(3, command);
+    replies(cluster, answer).remove(0)
 }
 
 #[test]
@@ -143,12 +144,9 @@ fn multi_key_delete_follows_all_earlier_overwrites() {
 #[test]
 fn read_in_overwrite_batch_sees_earlier_writes() {
     let mut cluster = back(RecoveryMode::Speedy, overwrites(0..OLD));
-    let local = LocalCommand {
-        command: Command::from(StringCommand::Read { key: "key/4".into() }),
-        is_ordered: false,
-        stopwatch: None,
-    };
-    let replies = replies(&mut cluster, vec![LocalCommand::ordered(set("key/5", 1)), local]);
+    let answer =
+        cluster.submit_with_local_reads(3, vec![set("key/5", 1), StringCommand::Read { key: "key/4".into() }.into()]);
+    let replies = replies(&mut cluster, answer);
     assert!(matches!(&replies[1], Reply::Value(version) if version.value == "594"), "{replies:?}");
 }
 

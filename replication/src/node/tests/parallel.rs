@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::{Command, ListCommand, Reply, StringCommand};
 use skink_engine::error::Fault;
-use skink_engine::key::Key;
 use skink_engine::position::Instance;
 use skink_engine::wal::BodyReader;
 use std::sync::Arc;
@@ -22,9 +21,7 @@ fn give_parallel_executor(cluster: &mut Cluster, number: u8) {
     let node = cluster.node(number);
     let engine = Arc::clone(&node.core.cx.engine);
     let executor = OnEngine::new(&engine);
-    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor, move |key: Key<'_>| {
-        engine.store().hash(key)
-    })));
+    node.set_parallel_executor(Box::new(Simulated::new(Kind::Table, 3, 7, executor)));
 }
 
 /// During a parallel round, some commands have executed while earlier ones have not.
@@ -60,8 +57,7 @@ fn workers_replay_fewer_commands_with_clients() {
     cluster.until("it serves", |cluster| cluster.serves(1));
     cluster.node(1).core.cx.options.checkpoint_log_bytes = u64::MAX;
     let command = Command::from(StringCommand::Increment { key: "counter".into(), by: 1 });
-    let answers: Vec<_> =
-        (0..60).map(|_| cluster.submit(1, vec![LocalCommand::ordered(command.clone()); 100])).collect();
+    let answers: Vec<_> = (0..60).map(|_| cluster.submit(1, vec![command.clone(); 100])).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
     cluster.kill(1);
     cluster.heal();
@@ -159,11 +155,13 @@ fn batch_with_hot_collections_uses_the_workers() {
     let push = |number: i64| {
         let operation =
             ListOperation::Push { side: Side::Left, elements: vec![vec![0; 100].into()], only_if_exists: false };
-        LocalCommand::ordered(ListCommand::One { key: format!("list {}", number / 100).into(), operation }.into())
+        LocalCommand::ordered(
+            engine.store().plan(ListCommand::One { key: format!("list {}", number / 100).into(), operation }.into()),
+        )
     };
     let (commands, mut done) = ((0..300).map(push).collect(), Vec::new());
     let work = OwnedWork { instance: Instance::new(100).unwrap(), time_ms: 0, commands, is_awaited: true };
-    pool.submit(work, |key| engine.store().hash(key));
+    pool.submit(work);
     pool.join(&mut done).unwrap();
     assert_eq!(done[0].replies, Vec::from_iter((0..300).map(|number| Reply::Integer(number % 100 + 1))));
     assert_eq!(pool.handed_over(), 1);

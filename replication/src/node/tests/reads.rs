@@ -1,7 +1,7 @@
 //! Requests at a recovering replica that still has old commands: the commands that clients need are executed first.
 
 use super::cluster::{Cluster, id};
-use crate::batch::{LocalCommand, Refusal, WriteError};
+use crate::batch::{Refusal, WriteError};
 use crate::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::paxos::Request;
 use crate::recovery::RecoveryMode;
@@ -77,14 +77,10 @@ fn keyless_command_does_not_await_old_commands() {
     cluster.node(3).core.cx.options.slice_batches = 0;
     let answers: Vec<_> = busy(400).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let put = LocalCommand::ordered(Command::from(Put::new(PutMode::Upsert, "new", "")));
-    let nothing = LocalCommand {
-        command: Command::from(StringCommand::ReadMany { keys: Vec::new() }),
-        is_ordered: false,
-        stopwatch: None,
-    };
+    let put = Command::from(Put::new(PutMode::Upsert, "new", ""));
+    let nothing = Command::from(StringCommand::ReadMany { keys: Vec::new() });
     for commands in [vec![put, nothing.clone()], vec![nothing]] {
-        let answer = cluster.submit(3, commands);
+        let answer = cluster.submit_with_local_reads(3, commands);
         cluster.until("it is answered", |_| answer.lock().is_some());
         assert!(answer.lock().take().unwrap().is_ok());
     }
@@ -102,13 +98,9 @@ fn partial_batch_executes_once_after_abandoning_clients() {
     cluster.node(3).core.cx.options.out_of_order_lag = usize::MAX;
     let answers: Vec<_> = busy(20).iter().map(|key| cluster.update(1, key)).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));
-    let read = LocalCommand {
-        command: Command::from(StringCommand::Read { key: "other".into() }),
-        is_ordered: false,
-        stopwatch: None,
-    };
-    let count = LocalCommand::ordered(Command::from(StringCommand::Increment { key: "count".into(), by: 1 }));
-    cluster.submit(3, vec![read, count]);
+    let read = Command::from(StringCommand::Read { key: "other".into() });
+    let count = Command::from(StringCommand::Increment { key: "count".into(), by: 1 });
+    cluster.submit_with_local_reads(3, vec![read, count]);
     cluster.run(5);
     let instance = cluster.node(1).executed();
     let node = cluster.node(3);

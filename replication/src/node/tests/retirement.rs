@@ -2,7 +2,7 @@
 
 use super::cluster::{Answer, Cluster};
 use super::handoff::{busy, slow, write};
-use crate::batch::{BatchOutcome, LocalCommand};
+use crate::batch::BatchOutcome;
 use crate::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::recovery::RecoveryMode;
 use skink_engine::command::{
@@ -27,10 +27,11 @@ fn take_step(cluster: &mut Cluster, step: SplitStep) {
 fn read(cluster: &mut Cluster, key: &'static str) -> Reply {
     let command = Command::from(StringCommand::Read { key: key.into() });
     let (engine, seen) = (Arc::clone(&cluster.node(3).core.cx.engine), Answer::default());
-    let (read_sets, told) = (vec![ReadSet::of(&command, |key| engine.store().hash(key))], Arc::clone(&seen));
+    let plan = engine.store().plan(command);
+    let (read_sets, told) = (vec![ReadSet::of(&plan)], Arc::clone(&seen));
     let callback = Arc::new(move |ready, view: Result<ReadView, _>| {
         if ready != ReadyReads::Some(Vec::new()) {
-            *told.lock() = view.unwrap().read_local(&engine, &command, ReadTime::at(0)).unwrap();
+            *told.lock() = view.unwrap().read_local(&engine, &plan, ReadTime::at(0)).unwrap();
         }
     });
     cluster.node(3).when_current(ReadBatch { read_sets, allows_stale: false, callback });
@@ -118,7 +119,7 @@ fn each_retirement_is_one_incident() {
         assert_eq!(cluster.node(1).incidents().outages, before + 1, "{step:?}");
     }
     let change = |step| Action::ChangeShard(ShardChange { step, split: SplitId(8), last_ended: Some(SPLIT) }).into();
-    let commands = [SplitStep::Retire, SplitStep::Cancel].map(change).map(LocalCommand::ordered);
+    let commands = [SplitStep::Retire, SplitStep::Cancel].map(change);
     cluster.submit(1, commands.into());
     cluster.run(3);
     assert_eq!(cluster.node(1).incidents().outages, before + 2, "between two ticks");

@@ -89,8 +89,8 @@ fn executes_each_once(reads_ahead: bool) {
     cluster.kill(1);
     cluster.heal();
     if reads_ahead {
-        let files = Arc::clone(cluster.node(1).core.cx.engine.log_files());
-        cluster.node(1).set_read_ahead(ReadAhead::new(files));
+        let read_ahead = ReadAhead::new(&cluster.node(1).core.cx.engine);
+        cluster.node(1).set_read_ahead(read_ahead);
     }
     let mut answers = Vec::new();
     for key in 0..KEYS {

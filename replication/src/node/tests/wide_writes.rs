@@ -1,7 +1,6 @@
 //! Recovery after a few writes of many keys each: a read pays only for its own key.
 
 use super::cluster::{Answer, Cluster};
-use crate::batch::LocalCommand;
 use crate::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use crate::recovery::RecoveryMode;
 use bytes::Bytes;
@@ -27,8 +26,7 @@ fn restarted(members: u8, mode: RecoveryMode, last: Vec<Command>) -> Cluster {
         cluster.kill(members);
     }
     for batch in std::iter::repeat_n(vec![put_many(0..200, "old")], 10).chain([last]) {
-        let commands = batch.into_iter().map(LocalCommand::ordered);
-        let answer = cluster.submit(1, commands.collect());
+        let answer = cluster.submit(1, batch);
         cluster.until("it is answered", |_| answer.lock().is_some());
     }
     cluster.run(30);
@@ -50,10 +48,11 @@ struct Seen {
 fn read(cluster: &mut Cluster, number: u8, keys: &[usize]) -> Seen {
     let command = Command::from(StringCommand::ReadMany { keys: keys.iter().copied().map(key).collect() });
     let (engine, seen) = (Arc::clone(&cluster.node(number).core.cx.engine), Answer::default());
-    let (read_sets, told) = (vec![ReadSet::of(&command, |key| engine.store().hash(key))], Arc::clone(&seen));
+    let plan = engine.store().plan(command);
+    let (read_sets, told) = (vec![ReadSet::of(&plan)], Arc::clone(&seen));
     let callback = Arc::new(move |ready, view: Result<ReadView, _>| {
         if ready != ReadyReads::Some(Vec::new()) {
-            let reply = view.unwrap().read_local(&engine, &command, ReadTime::at(0)).unwrap();
+            let reply = view.unwrap().read_local(&engine, &plan, ReadTime::at(0)).unwrap();
             let Some(Reply::Array(replies)) = reply else { panic!("{reply:?}") };
             let value = |reply| if let Reply::Value(it) = reply { it.value } else { Bytes::new() };
             let (installed_segments, written_bytes) =

@@ -3,6 +3,8 @@
 //! wake-up shows as a deadlock.
 
 use super::{Done, OwnedWork, SharedBatch, learn_cost};
+use skink_engine::command::Plan;
+use skink_engine::testing::plan;
 
 mod sync {
     pub(super) use shuttle::sync::{Condvar, Mutex, MutexGuard};
@@ -30,7 +32,6 @@ use crate::parallelizer::{Finder, Footprints, Kind, build};
 use shuttle::sync::Mutex;
 use skink_engine::command::{Action, Command, DatabaseCommand, Put, PutMode, Reply, StringCommand};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyHash;
 use skink_engine::position::{Instance, Revision};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -49,9 +50,9 @@ struct Map {
 }
 
 impl Executor for Map {
-    fn execute(&self, command: &Command, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
+    fn execute(&self, plan: &Plan, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
         shuttle::thread::yield_now();
-        let Action::String(StringCommand::Put(put)) = &command.action else { return Ok(Reply::Null) };
+        let Action::String(StringCommand::Put(put)) = &plan.command().action else { return Ok(Reply::Null) };
         if &put.value[..] == b"large" && self.is_full.load(Ordering::SeqCst) {
             let source = std::io::Error::from(std::io::ErrorKind::StorageFull);
             return Err(Fault::Full { action: "writing", path: "map".into(), source });
@@ -93,9 +94,9 @@ impl Case {
     fn submit(&mut self, commands: &[Command]) {
         self.batches += 1;
         let instance = Instance::new(self.batches).unwrap();
-        let local = |command: &Command| LocalCommand::ordered(command.clone());
+        let local = |command: &Command| LocalCommand::ordered(plan(command));
         let work = OwnedWork { instance, time_ms: 0, commands: commands.iter().map(local).collect(), is_awaited: true };
-        let mut footprints = Footprints::of(commands, |key| KeyHash::of(key, 1));
+        let mut footprints = Footprints::of(work.commands.iter().map(|local| &local.plan));
         if let Some(finder) = &mut self.finder {
             finder.find(&mut footprints);
         }

@@ -7,12 +7,13 @@ use crate::parallelizer::work::{self, Executor, execute_in_order};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use skink_engine::command::Plan;
 use skink_engine::command::{
     Action, Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Reply, StringCommand, Transaction,
 };
 use skink_engine::error::Fault;
-use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::{Instance, Revision};
+use skink_engine::testing::plan;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -58,12 +59,13 @@ impl Map {
 }
 
 impl Executor for Map {
-    fn execute(&self, command: &Command, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
-        if !command.is_read_only() && self.is_full.load(Ordering::SeqCst) {
+    fn execute(&self, plan: &Plan, revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
+        if !plan.is_read_only() && self.is_full.load(Ordering::SeqCst) {
             let source = std::io::Error::from(std::io::ErrorKind::StorageFull);
             return Err(Fault::Full { action: "writing", path: "map".into(), source });
         }
         self.executed.fetch_add(1, Ordering::SeqCst);
+        let command = plan.command();
         Ok(match &command.action {
             Action::Transaction(transaction) => {
                 Reply::Transaction(transaction.commands.iter().map(|command| self.single(command, revision)).collect())
@@ -105,19 +107,15 @@ fn command(random: &mut StdRng) -> LocalCommand {
         _ => single_command(random),
     };
     let is_ordered = !command.is_read_only() || random.random_bool(0.5);
-    LocalCommand { command, is_ordered, stopwatch: None }
+    LocalCommand { plan: plan(&command), is_ordered, stopwatch: None }
 }
 
 fn work(instance: u64, commands: Vec<LocalCommand>) -> OwnedWork {
     OwnedWork { instance: Instance::new(instance).unwrap(), time_ms: 0, commands, is_awaited: true }
 }
 
-fn hash(key: Key<'_>) -> KeyHash {
-    KeyHash::of(key, 1)
-}
-
 fn ordered(commands: impl IntoIterator<Item = Command>) -> Vec<LocalCommand> {
-    commands.into_iter().map(LocalCommand::ordered).collect()
+    commands.into_iter().map(|command| LocalCommand::ordered(plan(&command))).collect()
 }
 
 struct Bench {
@@ -133,7 +131,7 @@ fn start(workers: usize, parallelizer: Kind, inline_below_ns: u64) -> Bench {
 
 impl Bench {
     fn submit(&mut self, instance: u64, commands: Vec<LocalCommand>) {
-        self.pool.submit(work(instance, commands), hash);
+        self.pool.submit(work(instance, commands));
     }
 
     /// Returns the finished batches, and the fault that blocks the rest, if any.
@@ -161,7 +159,7 @@ fn parallel_execution_matches_sequential() {
                 let mut replies = Vec::new();
                 execute_in_order(&view, &model, true, &mut replies).unwrap();
                 expected.push((work.instance, replies));
-                bench.pool.submit(work, hash);
+                bench.pool.submit(work);
                 if random.random_bool(0.2) {
                     done.extend(bench.join().0);
                 }
@@ -236,8 +234,8 @@ struct Slow {
 }
 
 impl Executor for Slow {
-    fn execute(&self, command: &Command, _revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
-        if !command.is_read_only() {
+    fn execute(&self, plan: &Plan, _revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
+        if !plan.is_read_only() {
             let source = std::io::Error::from(std::io::ErrorKind::StorageFull);
             return Err(Fault::Full { action: "writing", path: "map".into(), source });
         }
@@ -257,8 +255,8 @@ fn stall_is_reported_only_when_workers_are_idle() {
         let options = Options { workers: 3, parallelizer, inline_below_ns: 0 };
         let mut pool = Pool::start(&options, Arc::clone(&slow) as Arc<_>).unwrap();
         let read = |number| Command::from(StringCommand::Read { key: format!("other {number}").into() });
-        pool.submit(work(1, ordered([put(1)])), hash);
-        (2..102).for_each(|instance| pool.submit(work(instance, ordered([read(instance)])), hash));
+        pool.submit(work(1, ordered([put(1)])));
+        (2..102).for_each(|instance| pool.submit(work(instance, ordered([read(instance)]))));
         assert!(pool.join(&mut Vec::new()).unwrap().is_some());
         let reads = slow.reads.load(Ordering::SeqCst);
         assert_eq!(slow.in_flight.load(Ordering::SeqCst), 0, "{parallelizer}");
@@ -273,7 +271,7 @@ fn stall_is_reported_only_when_workers_are_idle() {
 struct Threads(Mutex<HashSet<ThreadId>>);
 
 impl Executor for Threads {
-    fn execute(&self, _command: &Command, _revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
+    fn execute(&self, _plan: &Plan, _revision: Revision, _time_ms: u64) -> Result<Reply, Fault> {
         self.0.lock().insert(std::thread::current().id());
         // Take long enough that work is left for another worker.
         std::thread::sleep(Duration::from_micros(200));
@@ -290,7 +288,7 @@ fn owner_and_all_threads_get_work() {
     while threads.0.lock().len() < options.workers {
         assert!(Instant::now() < end, "every worker gets work");
         instance += 1;
-        pool.submit(work(instance, ordered((0..20).map(put))), hash);
+        pool.submit(work(instance, ordered((0..20).map(put))));
         assert_eq!(pool.join(&mut done).unwrap(), None);
     }
     assert!(threads.0.lock().contains(&std::thread::current().id()), "the owner is one of the workers");
@@ -339,7 +337,7 @@ fn unawaited_long_replies_are_dropped() {
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);
         bench.submit(1, long.clone());
-        bench.pool.submit(OwnedWork { is_awaited: false, ..work(2, long.clone()) }, hash);
+        bench.pool.submit(OwnedWork { is_awaited: false, ..work(2, long.clone()) });
         let are_lost: Vec<bool> = bench.join().0.iter().map(|done| done.replies[0].is_failure()).collect();
         assert_eq!((are_lost, bench.map.executed.load(Ordering::SeqCst)), (vec![false, true], 2));
     }

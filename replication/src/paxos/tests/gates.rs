@@ -193,8 +193,13 @@ fn decided_entry_refetches_payload_before_cut() {
 fn large_payload_requests_are_limited() {
     let mut cluster = cluster(Options::default());
     for sequence in 1..=10 {
-        let content =
-            Content::Commands { payload_len: 8 << 20, payload_crc: 0, max_written: 0, digests: Digests::Everything };
+        let content = Content::Commands {
+            payload_len: 8 << 20,
+            payload_crc: 0,
+            max_written: 0,
+            work: 0,
+            digests: Digests::Everything,
+        };
         (0..2).for_each(|index| cluster.store(index, sequence));
         cluster.event(0, Event::Proposed { header: Header { id: batch(sequence), time_ms: 0, content }.into() });
         cluster.settle(&[0, 1]);

@@ -12,9 +12,9 @@
 //! has, a restart resumes the hand-off from any donor, and fast-forwards again. So that decided data survives the
 //! permanent loss of the donor, a fast-forward is allowed only if a quorum of the other members has all of it.
 //!
-//! Without that quorum, a replica whose peers have trimmed the headers needs a full checkpoint. If none fits on its disk,
-//! it takes the steps in the opposite order: it receives the whole hand-off, makes it durable as its own checkpoint at
-//! F, and only then continues the log after F.
+//! Without that quorum, a replica whose peers have trimmed the headers needs a full checkpoint. If none fits on its
+//! disk, it takes the steps in the opposite order: it receives the whole hand-off, makes it durable as its own
+//! checkpoint at F, and only then continues the log after F.
 
 use super::has_headers_up_to;
 use crate::cluster::metadata::fast_forward::FastForward;

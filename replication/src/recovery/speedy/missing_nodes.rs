@@ -130,14 +130,12 @@ impl OutOfOrder<'_> {
         let (now_ms, max_value_len) = (self.state.log.time_ms(), engine.format().shape.max_value_len as usize);
         for &id @ (instance, number) in commands {
             let part = self.state.log.partial(instance).filter(|part| !part.is_done(number));
-            let Some(command) = part.and_then(|part| part.loaded()?.command(number)) else { continue };
+            let Some(plan) = part.and_then(|part| part.loaded()?.plan(number)) else { continue };
             let has_nodes = self.state.awaited_nodes.get(&id).is_some_and(Vec::is_empty);
-            if !command.may_reach_nodes() || has_nodes || self.awaits_nodes(id) {
+            if !plan.command().may_reach_nodes() || has_nodes || self.awaits_nodes(id) {
                 continue;
             }
-            match engine
-                .store()
-                .dry_run(command, Context { revision: instance.revision(u16::MAX), now_ms, max_value_len })
+            match engine.store().dry_run(plan, Context { revision: instance.revision(u16::MAX), now_ms, max_value_len })
             {
                 Err(Fault::Missing(keys)) => self.request_nodes(id, &keys),
                 // Executing the command reports any other fault.

@@ -98,7 +98,7 @@ impl OutOfOrder<'_> {
         let mut blocked = FxHashSet::default();
         for commands in ready.commands.chunks(PREFETCH_COUNT) {
             if let Some(loaded) = self.state.log.partial(instance).and_then(PartialBatch::loaded) {
-                self.core.cx.engine.store().prefetch(commands.iter().filter_map(|(_, number)| loaded.command(*number)));
+                self.core.cx.engine.store().prefetch(commands.iter().filter_map(|(_, number)| loaded.plan(*number)));
             }
             if !self.execute_all(commands, Demand::Background, &mut blocked)? {
                 return Ok(None);

@@ -90,8 +90,8 @@ impl Fixture {
     /// Logs the payload of a batch that sets the only key.
     fn set(&mut self, sequence: u64, value: &'static str) -> Entry {
         let command = Command::from(Put::new(PutMode::Upsert, "key", value));
-        let commands = [LocalCommand::ordered(command)];
-        let (content, payload) = BatchEncoder::default().encode(&commands, |key| self.engine.store().hash(key));
+        let commands = [LocalCommand::ordered(self.engine.store().plan(command))];
+        let (content, payload) = BatchEncoder::default().encode(&commands);
         let id = BatchId { proxy: 1, incarnation: 1, sequence };
         self.payloads.push((id, self.writer.append(FrameKind::Payload, &[&payload]).unwrap()));
         Entry::Header(Arc::new(Header { id, time_ms: sequence, content }))

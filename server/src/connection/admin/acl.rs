@@ -5,10 +5,12 @@ use crate::auth::needs::Needs;
 use crate::auth::selector::Selector;
 use crate::auth::user::User;
 use crate::context::ServerContext;
+use crate::gate;
 use crate::redis::{self, AclRequest, CATEGORIES, ConnectionRequest, Request, RequestError, table};
 use crate::resp::{Arguments, Frame};
 use crate::statement::{self, Limits};
 use bytes::Bytes;
+use skink_engine::key::Space;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const NO_FILE: &str = "ERR this server has no ACL file; start it with --acl-file";
@@ -103,9 +105,9 @@ fn log_entry(entry: DenialEntry, shows_keys: bool) -> Frame {
 /// Answers with OK, or with the reason why the user may not send this request.
 fn dry_run(user: &User, arguments: Arguments) -> Result<Frame, RequestError> {
     let spec = redis::find(&arguments)?;
-    let request = spec.parse(arguments);
-    let mut result =
-        user.check(&request.as_ref().map_or(Needs::of_spec(spec), |request| Needs::of_request(spec, request)));
+    // Permissions depend on neither the database nor the hashes of the keys.
+    let request = spec.parse(arguments).map(|request| request.planned(Space::DEFAULT, 0));
+    let mut result = gate::check_permissions(Some(user), spec, &request);
     if result.is_ok()
         && let Request::Connection(ConnectionRequest::Statement { text, .. }, _) = request?
     {

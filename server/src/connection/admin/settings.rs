@@ -7,14 +7,14 @@ use crate::connection::pipeline::operation::{Effect, OperationResult, read_barri
 use crate::context::ServerContext;
 use crate::context::reconfigure::{self, NOTIFICATIONS};
 use crate::observability::info;
-use crate::proxy::errors::{command_error_text, refusal_text, write_error_text};
-use crate::proxy::{Completion, Mailbox};
+use crate::proxy::Submission;
+use crate::proxy::errors::StepError;
 use crate::resp::Frame;
 use bytes::Bytes;
 use skink_engine::command::{
-    Action, Command, Notifications, Pattern, Reply, Settings, ShardChange, SplitId, SplitStep, WriteKind,
+    Action, Notifications, Pattern, Reply, Settings, ShardChange, SplitId, SplitStep, WriteKind,
 };
-use skink_replication::batch::Refusal;
+use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::ReadSet;
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
@@ -55,7 +55,7 @@ pub(super) fn set(context: &Rc<ThreadContext>, pairs: &[(Bytes, Bytes)], client:
     let (context, client) = (Rc::clone(context), client.to_owned());
     let operation = async move {
         if let Err(error) = write_flags(&context, flags).await {
-            return OperationResult::Frame(Frame::error(error));
+            return OperationResult::Frame(Frame::error(error.to_string()));
         }
         changes.apply(&context.server, &client);
         OperationResult::Frame(Frame::OK)
@@ -71,7 +71,7 @@ pub(super) fn change_shard(context: &Rc<ThreadContext>, step: SplitStep, split: 
     let context = Rc::clone(context);
     let operation = async move {
         let result = write_shard_change(&context, step, split).await;
-        OperationResult::Frame(result.map_or_else(Frame::error, |()| Frame::OK))
+        OperationResult::Frame(result.map_or_else(|error| Frame::error(error.to_string()), |()| Frame::OK))
     };
     pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
 }
@@ -85,36 +85,29 @@ async fn read_settings(replica: &Arc<Replica>) -> Result<Settings, Refusal> {
     settings.await.unwrap_or(Err(Refusal::ShuttingDown))
 }
 
-/// Replicates the flags. The error is the reply.
-async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<(), String> {
+/// Replicates the flags.
+async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<(), StepError> {
     let replica = &context.server.replica;
     // Every instance of an application sets them at startup, and a write stalls the clients of a recovering replica.
-    if read_settings(replica).await.map_err(|refusal| refusal_text(&refusal))?.notifications == flags {
+    if read_settings(replica).await?.notifications == flags {
         return Ok(());
     }
-    replica.admit(WriteKind::Add).map_err(|refusal| refusal_text(&refusal))?;
+    replica.admit(WriteKind::Add)?;
     write(context, Action::SetNotifications(flags)).await
 }
 
-/// Replicates a step of a split. The error is the reply.
-async fn write_shard_change(context: &ThreadContext, step: SplitStep, split: SplitId) -> Result<(), String> {
+/// Replicates a step of a split.
+async fn write_shard_change(context: &ThreadContext, step: SplitStep, split: SplitId) -> Result<(), StepError> {
     let replica = &context.server.replica;
-    let last_ended = read_settings(replica).await.map_err(|refusal| refusal_text(&refusal))?.ended_splits.last();
+    let last_ended = read_settings(replica).await?.ended_splits.last();
     // A split is a way out of a full disk, so it may use the reserve, as deletions do.
-    replica.admit(WriteKind::LogOnly).map_err(|refusal| refusal_text(&refusal))?;
+    replica.admit(WriteKind::LogOnly)?;
     write(context, Action::ChangeShard(ShardChange { step, split, last_ended })).await
 }
 
-async fn write(context: &ThreadContext, action: Action) -> Result<(), String> {
-    let command = Command::from(action);
-    context.server.replica.engine().check_version(&command).map_err(|error| format!("ERR {error}"))?;
-    let (mailbox, size) = (Rc::<Mailbox>::default(), command.size());
-    context.proxy.submit(command, true, size, size, &mailbox);
-    std::future::poll_fn(|cx| mailbox.poll(cx)).await;
-    let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
-    match result {
-        Ok(Reply::Failed(error)) => Err(command_error_text(&error)),
-        Ok(_) => Ok(()),
-        Err(error) => Err(write_error_text(&error)),
-    }
+async fn write(context: &ThreadContext, action: Action) -> Result<(), StepError> {
+    let plan = context.plan(action.into());
+    context.server.replica.engine().check_version(&plan).map_err(WriteError::rejected)?;
+    let reply = context.proxy.execute(Submission::of_write(plan, None)).await?;
+    if let Reply::Failed(error) = reply { Err(error.into()) } else { Ok(()) }
 }

@@ -13,9 +13,9 @@ use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::backlog::{Backlog, ReadAhead};
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::net::socket::Socket;
-use crate::proxy::Mailbox;
+use crate::proxy::{Mailbox, Submission};
 use crate::redis::Sources;
-use skink_engine::command::Command;
+use skink_engine::command::{Command, Plan};
 use skink_replication::batch::admission::Basis;
 use std::io;
 use std::pin::Pin;
@@ -37,16 +37,14 @@ pub(crate) struct Blocking {
 
 impl Blocking {
     /// Estimates the bytes of a waiting command. The registry has a copy of each key, and may need a queue for it.
-    pub(crate) fn estimate_bytes(command: &Command) -> usize {
-        let mut bytes = 2 * command.size();
-        command.footprint(&mut |_, _| bytes += 4 * ENTRY_OVERHEAD);
-        bytes
+    pub(crate) fn estimate_bytes(plan: &Plan) -> usize {
+        2 * plan.size() + plan.key_count() * 4 * ENTRY_OVERHEAD
     }
 
     /// Registers a command's waiter. The pipeline must be drained.
-    pub(crate) fn start(router: Router<'_>, command: Command, sources: Sources) -> Blocking {
-        let bytes = Blocking::estimate_bytes(&command);
-        let is_stale = command.is_read_only() && router.may_read_stale();
+    pub(crate) fn start(router: Router<'_>, plan: Plan, sources: Sources) -> Blocking {
+        let (bytes, is_stale) = (Blocking::estimate_bytes(&plan), plan.is_read_only() && router.may_read_stale());
+        let command = plan.into_command();
         let deadline = sources.timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout)));
         let redelivery = &router.context.server.redelivery;
         redelivery.hint_at_setting(&command);
@@ -100,8 +98,9 @@ impl Blocking {
         let replica = &context.server.replica;
         // After a fault, the waiter repeats the probe through the router, which reports it.
         let read = |probe: &Command| {
-            replica.engine().check_version(probe).ok()?;
-            replica.engine().store().read_local(probe, replica.read_time()).ok()?
+            let probe = context.plan(probe.clone());
+            replica.engine().check_version(&probe).ok()?;
+            replica.engine().store().read_plan(&probe, replica.read_time()).ok()?
         };
         let was_asleep = self.waiter.is_asleep();
         let step = self.waiter.advance(events, cx.waker(), read)?;
@@ -131,16 +130,15 @@ impl ConsumerUpdates {
     /// nor learns of a failure, such as a full disk or an election. The next poll then tries again.
     pub(crate) fn submit_if_due(&mut self, context: &ThreadContext, waiter: &Waiter) {
         let Some(command) = waiter.see_consumer().filter(|_| self.in_flight.strong_count() == 0) else { return };
-        let (replica, size) = (&context.server.replica, command.size());
-        let is_due = || replica.engine().store().measure_write(&command, replica.read_time().now_ms) > Some(0);
-        if replica.engine().check_version(&command).is_err() || size > replica.max_batch_len() || !is_due() {
+        let (replica, plan) = (&context.server.replica, context.plan(command));
+        let is_due = || replica.engine().store().measure_write(&plan, replica.read_time().now_ms) > Some(0);
+        if replica.engine().check_version(&plan).is_err() || plan.size() > replica.max_batch_len() || !is_due() {
             return;
         }
-        let (demand, growth) = replica.admission().estimate(&command, size);
-        if let Ok(reservation) = replica.reserve(demand, Basis::Estimated, growth) {
+        let (cost, growth) = context.proxy.estimate(&plan);
+        if let Ok(reservation) = replica.reserve(cost.demand, Basis::Estimated, growth) {
             let mailbox = Rc::default();
-            context.proxy.submit(command, true, size, size, &mailbox);
-            context.proxy.reserve_last(reservation);
+            context.proxy.submit(Submission::of_write(plan, Some(reservation)), &mailbox);
             self.in_flight = Rc::downgrade(&mailbox);
         }
     }

@@ -15,15 +15,15 @@ use crate::connection::admin::audit;
 use crate::connection::drain::Stage;
 use crate::connection::pipeline::operation::{self, Operation, OperationResult};
 use crate::history::Actor;
-use crate::proxy::errors::{check_active, command_error_text, refusal_text, report_fault, write_error_text};
-use crate::proxy::{Completion, Mailbox};
+use crate::proxy::Submission;
+use crate::proxy::errors::{StepError, report_fault};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError, KeyspaceCommand, MAX_EFFECTS, Reply, View};
+use skink_engine::command::{Command, CommandError, KeyGrowth, KeyspaceCommand, MAX_EFFECTS, Plan, Reply, View};
 use skink_engine::engine::{PinnedCut, Store};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{Space, record_len};
-use skink_replication::batch::admission::{Basis, Denial, KeyGrowth, Reservation};
+use skink_replication::batch::admission::{Basis, Denial, Reservation};
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::types::metrics::Stopwatch;
 use std::rc::Rc;
@@ -52,12 +52,12 @@ pub(crate) fn in_steps(context: &Rc<ThreadContext>, database: Space, actor: Acto
             Err(error) if flush.has_deleted => Frame::error(format!(
                 "UNCERTAIN FLUSHDB may have deleted only some of the keys, so repeat it; it was stopped by: {error}"
             )),
-            Err(error) => Frame::error(error),
+            Err(error) => Frame::error(error.to_string()),
         })
     })
 }
 
-/// A flush in progress. The errors of its methods are replies.
+/// A flush in progress.
 struct Flush {
     context: Rc<ThreadContext>,
     database: Space,
@@ -68,9 +68,9 @@ struct Flush {
 }
 
 impl Flush {
-    async fn run(&mut self, actor: Actor) -> Result<(), String> {
+    async fn run(&mut self, actor: Actor) -> Result<(), StepError> {
         let cut = self.pin().await?;
-        check_active(&self.context.server.replica)?;
+        self.context.server.replica.engine().store().check_active()?;
         let revision = cut.instance().next().revision(0);
         audit::flush_in_steps(&self.context.server.history, actor, self.database, revision);
         self.cut = Some(cut);
@@ -89,13 +89,13 @@ impl Flush {
         }
     }
 
-    async fn pin(&self) -> Result<PinnedCut, String> {
+    async fn pin(&self) -> Result<PinnedCut, StepError> {
         let pinned = operation::pin(Arc::clone(&self.context.server.replica), false).await;
-        pinned.unwrap_or(Err(Refusal::ShuttingDown)).map_err(|refusal| refusal_text(&refusal))
+        Ok(pinned.unwrap_or(Err(Refusal::ShuttingDown))?)
     }
 
     /// Returns the keys at a cursor, including expired ones, and the next cursor.
-    async fn page(&mut self, cursor: u64) -> Result<(Vec<Bytes>, u64), String> {
+    async fn page(&mut self, cursor: u64) -> Result<(Vec<Bytes>, u64), StepError> {
         let cut = match self.cut.take() {
             Some(cut) => cut,
             None => self.pin().await?,
@@ -106,10 +106,11 @@ impl Flush {
             let next = cut.scan(database, cursor, PAGE_KEYS, &mut |key, _| keys.push(Bytes::copy_from_slice(key)));
             (cut, keys, next)
         };
-        let (cut, keys, next) =
-            operation::run_blocking(scan).await.map_err(|error| format!("ERR the read failed: {error}"))?;
+        let (cut, keys, next) = operation::run_blocking(scan)
+            .await
+            .map_err(|error| StepError::Read(format!("ERR the read failed: {error}")))?;
         self.cut = Some(cut);
-        Ok((keys, next.map_err(|fault| report_fault(&self.context.server.replica, &fault))?))
+        Ok((keys, next.map_err(|fault| StepError::Read(report_fault(&self.context.server.replica, &fault)))?))
     }
 
     /// Returns the command that deletes the next few keys.
@@ -127,27 +128,19 @@ impl Flush {
         Command::new(self.database, KeyspaceCommand::Purge { keys })
     }
 
-    async fn execute(&mut self, step: Command) -> Result<(), String> {
-        let size = step.size();
-        let reservation = self.admit(&step, size).await.map_err(|refusal| refusal_text(&refusal))?;
-        let (proxy, mailbox) = (&self.context.proxy, Rc::<Mailbox>::default());
-        proxy.submit(step, true, size, size, &mailbox);
-        proxy.reserve_last(reservation);
-        proxy.time_last(self.stopwatch.clone());
-        std::future::poll_fn(|cx| mailbox.poll(cx)).await;
-        let Some(Completion::Reply(result, _)) = mailbox.take() else { unreachable!("a command gets a reply") };
+    async fn execute(&mut self, step: Command) -> Result<(), StepError> {
+        let step = self.context.plan(step);
+        let reservation = self.admit(&step).await?;
+        let submission = Submission::of_write(step, Some(reservation)).timed_by(Some(self.stopwatch.clone()));
+        let result = self.context.proxy.execute(submission).await;
         self.has_deleted |= !matches!(result, Err(WriteError::Refused(_)) | Ok(Reply::Failed(CommandError::Inactive)));
-        match result {
-            Ok(Reply::Failed(error)) => Err(command_error_text(&error)),
-            Ok(_) => Ok(()),
-            Err(error) => Err(write_error_text(&error)),
-        }
+        if let Reply::Failed(error) = result? { Err(error.into()) } else { Ok(()) }
     }
 
     /// Waits for the disk space of a step. On a full disk, that comes from compacting what earlier steps have deleted.
-    async fn admit(&mut self, step: &Command, size: usize) -> Result<Reservation, Refusal> {
+    async fn admit(&mut self, step: &Plan) -> Result<Reservation, Refusal> {
         let (replica, clock) = (&self.context.server.replica, &self.context.request_clock);
-        let (demand, _) = replica.admission().estimate(step, size);
+        let demand = self.context.proxy.estimate(step).0.demand;
         let deadline = clock.now() + THROTTLE_TIMEOUT;
         loop {
             if self.context.drain.stage() != Stage::Serving {

@@ -19,27 +19,16 @@ use crate::activity::clients::Client;
 use crate::connection::ThreadContext;
 use crate::connection::admin::audit;
 use crate::connection::pipeline::operation::Effect;
-use crate::connection::pipeline::{Admitted, Freshness, Pipeline, operation};
+use crate::connection::pipeline::{Freshness, Pipeline, operation};
 use crate::connection::session::auth::Auth;
-use crate::discovery::failover::cut_off_refusal;
-use crate::proxy::errors::{check_clock, refusal_text};
+use crate::gate::{self, Rejection, Route, Sender, Stop, Wait};
 use crate::proxy::throttle::Permit;
-use crate::redis::{Request, Shape};
+use crate::redis::Shape;
 use crate::script::call::{Body, Step};
 use crate::statement::Search;
-use skink_engine::command::{
-    Access, Action, Command, DatabaseCommand, Demand, Footprint, MAX_KEYS_PER_COMMAND, Precondition, StringCommand,
-    WriteKind,
-};
-use skink_engine::env::memory::{self, Purpose};
-use skink_replication::batch::admission::{Basis, Denial};
-use skink_replication::constants::sizes::MAX_CALL_LEN;
-use skink_replication::runtime::Replica;
+use skink_engine::command::{Access, Action, Command, DatabaseCommand, Footprint, Plan, Precondition, StringCommand};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-
-/// Maximum number of range commands in a transaction. Every replica blocks on them and buffers their results.
-const MAX_RANGE_COMMANDS: usize = 32;
 
 /// What routing one command borrows from its connection.
 pub(crate) struct Router<'a> {
@@ -54,52 +43,88 @@ pub(crate) struct Router<'a> {
 }
 
 impl Router<'_> {
-    /// Routes a command. No script call may be unanswered.
-    pub(crate) fn execute(&mut self, command: Command, shape: Shape) {
+    /// Routes a command, with the permit that it has waited for, if any. No script call may be unanswered.
+    pub(crate) fn execute(&mut self, mut plan: Plan, mut shape: Shape, permit: Option<Permit>) {
         debug_assert!(!self.pipeline.has_script_calls(), "commands wait for scripts");
-        if let Err(error) = self.context.server.replica.engine().check_version(&command) {
-            return self.pipeline.error(format_args!("ERR {error}"));
+        self.pipeline.calls_mut().note_access(if plan.is_read_only() { Access::Read } else { Access::Write });
+        let (context, client) = (&**self.context, self.client);
+        let mut is_late_pop = false;
+        match plan.command().action {
+            Action::Database(DatabaseCommand::Flush) if !self.pipeline.is_drained() => return self.defer(plan, shape),
+            Action::Database(DatabaseCommand::Flush) if self.flushes_in_steps(plan.command()) => return,
+            Action::List(_) | Action::Delivery(_) => {
+                // A pop without a reply only discards its element, so there is no delivery to confirm.
+                if context.server.redelivery.covers(plan.command()) && !self.pipeline.calls().is_newest_silent() {
+                    let mut command = plan.into_command();
+                    context.server.redelivery.substitute(&mut command);
+                    plan = context.plan(command);
+                }
+                is_late_pop = matches!(plan.command().action, Action::Delivery(_))
+                    && !context.deliveries.admit_take(&context.server, client.id());
+            }
+            _ => {}
         }
-        if command.is_transaction()
-            && command.parts().iter().filter(|part| part.is_over_ranges()).count() > MAX_RANGE_COMMANDS
-        {
-            return self.pipeline.error(format_args!(
-                "ERR a transaction has at most {MAX_RANGE_COMMANDS} of SCAN, KEYS, READ WHERE, DELETE WHERE, COUNT, \
-                 RANDOMKEY and FLUSHDB; nothing was executed"
-            ));
-        }
-        let access = if command.is_read_only() { Access::Read } else { Access::Write };
-        self.pipeline.calls_mut().note_access(access);
-        if self.redirects(access == Access::Read && self.may_read_stale()) {
-            return;
-        }
-        match command.action {
-            _ if access == Access::Read => self.read(command, shape),
-            Action::Database(DatabaseCommand::Flush) => self.flush(command, shape),
-            _ => self.write(command, shape, None),
+        let mut sender = Sender {
+            server: &context.server,
+            proxy: &context.proxy,
+            client,
+            queue: self.pipeline.queue(),
+            may_read_stale: self.may_read_stale(),
+            is_late_pop,
+            balance: self.pipeline.balance_mut(),
+            permit,
+            work: 0,
+        };
+        let (verdict, work) = (sender.check_start(&plan, &mut shape), sender.work);
+        drop(sender);
+        self.pipeline.add_work(work);
+        match verdict {
+            Ok(Route::Read) => self.read(plan, shape),
+            Ok(Route::SmallWrite(write)) => self.pipeline.submit_small_write(plan, shape, write),
+            Ok(Route::Write(admitted)) => {
+                let observer = audit::mass_deletion(&context.server.history, || self.auth.actor(), plan.command());
+                self.pipeline.submit_write(plan, shape, *admitted, observer);
+            }
+            Ok(Route::Call) => self.call_large(plan, shape),
+            Err(Stop::Wait(reason)) => self.pipeline.hold_back(reason, plan, shape),
+            Err(Stop::Refuse(rejection)) => self.refuse(&rejection),
         }
     }
 
-    /// Routes `FLUSHDB`. It is one write if that is possible, which often only the attempt can tell.
     #[cold]
-    fn flush(&mut self, command: Command, shape: Shape) {
-        if !self.pipeline.is_drained() {
-            return self.defer(command, shape);
+    fn refuse(&mut self, rejection: &Rejection) {
+        match rejection {
+            Rejection::NotAdmitted(refusal) => self.context.count_if_disk_full(refusal),
+            Rejection::OutOfMemory(_) => {
+                self.context.counters.refused.add(1);
+                self.pipeline.output().log_refusal(rejection);
+            }
+            _ => {}
         }
+        self.pipeline.reject(rejection);
+    }
+
+    /// Starts `FLUSHDB` in steps and returns `true` if it cannot be one write. Often only the attempt can tell, so the
+    /// steps otherwise become its fallback. The queue must be empty.
+    #[cold]
+    fn flushes_in_steps(&mut self, command: &Command) -> bool {
         let stopwatch = self.pipeline.calls_mut().stopwatch();
         let steps = flush::in_steps(self.context, command.database, self.auth.actor(), stopwatch);
-        if flush::needs_steps(self.context.server.replica.engine().store(), command.database) {
-            self.pipeline.set_fallback(None);
-            return self.pipeline.start_with_effect(steps, Effect::Uncertain);
+        if !flush::needs_steps(self.context.server.replica.engine().store(), command.database) {
+            self.pipeline.set_fallback(Some(steps));
+            return false;
         }
-        self.pipeline.set_fallback(Some(steps));
-        self.write(command, shape, None);
+        self.pipeline.set_fallback(None);
+        if self.has_quorum(false) {
+            self.pipeline.start_with_effect(steps, Effect::Uncertain);
+        }
+        true
     }
 
     /// Starts a search. The queue must be empty.
     pub(crate) fn search(&mut self, search: Search, rows: bool) {
         self.pipeline.calls_mut().note_access(Access::Read);
-        if !self.redirects(self.may_read_stale()) {
+        if self.has_quorum(self.may_read_stale()) {
             let (is_stale, stopwatch) = (self.reads_stale(), self.pipeline.calls_mut().stopwatch());
             let bytes = search.size();
             self.pipeline.start_search(search::in_one_reply(self.context, search, rows, is_stale, stopwatch), bytes);
@@ -109,139 +134,32 @@ impl Router<'_> {
     /// Queues a script call. No command on keys may be unanswered.
     pub(crate) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
         self.pipeline.calls_mut().note_access(body.access());
-        if self.redirects(false) {
-            return;
-        }
-        // Even a call that only reads takes space in the WAL.
-        match self.context.server.replica.admit(WriteKind::LogOnly) {
+        match gate::check_call(&self.context.server, self.client) {
             Ok(()) => self.scripts.push(&self.context.server, self.pipeline, self.auth, body, watched),
-            Err(refusal) => self.pipeline.error(refusal_text(&refusal)),
+            Err(rejection) => self.pipeline.reject(&rejection),
         }
     }
 
-    /// Sends the client to another replica if the sentinels would. Returns whether that has answered the request.
-    fn redirects(&mut self, is_stale_read: bool) -> bool {
-        if self.context.server.sends_clients_elsewhere() && !is_stale_read {
-            self.send_elsewhere();
-            return true;
-        }
-        // The request gets its usual reply, but the end of the connection makes the client ask the sentinels again.
-        if self.context.server.failover.as_ref().is_some_and(|failover| failover.is_full_alone()) {
-            self.client.dismiss();
-        }
-        false
+    /// Returns whether a request that is not a command passes [`gate::check_quorum`], and otherwise answers it.
+    fn has_quorum(&mut self, is_stale_read: bool) -> bool {
+        let result = gate::check_quorum(&self.context.server, self.client, is_stale_read);
+        result.inspect_err(|rejection| self.pipeline.reject(rejection)).is_ok()
     }
 
-    /// Refuses a request because the replica is cut off, and ends the connection: only then do client libraries ask the
-    /// sentinels again.
+    /// Refuses a request as [`gate::check_quorum`] does.
     pub(crate) fn send_elsewhere(&mut self) {
         self.client.dismiss();
-        self.pipeline.error(refusal_text(&cut_off_refusal()));
+        self.pipeline.reject(&Rejection::CutOff);
     }
 
-    /// Routes a write, with the permit that it has waited for, if any.
-    pub(crate) fn write(&mut self, mut command: Command, mut shape: Shape, permit: Option<Permit>) {
-        if !command.is_flat() {
-            return self.pipeline.error("ERR transactions cannot be nested");
-        }
-        if !self.pipeline.has_logged_commands() && !self.pipeline.is_drained() {
-            // Earlier reads that are still pending must not see this write.
-            return self.defer(command, shape);
-        }
-        if self.context.server.replica.awaits_long_script() {
-            return self.pipeline.hold_back(command, shape, operation::await_script);
-        }
-        // A pop without a reply only discards its element, so there is no delivery to confirm.
-        if !self.pipeline.calls().is_newest_silent() {
-            self.context.server.redelivery.substitute(&mut command);
-        }
-        if matches!(command.action, Action::Delivery(_))
-            && !self.context.deliveries.admit_take(&self.context.server, self.client.id())
-        {
-            return self.pipeline.hold_back(command, shape, |context, _, _| operation::await_drain(context));
-        }
-        let (size, estimate) = (command.size(), self.pipeline.estimate(&command));
-        if command.is_large(estimate, size) && estimate.reply_bytes < MAX_CALL_LEN && self.can_call(&command, &shape) {
-            return self.call_large(command, shape);
-        }
-        let (broker, publishes) = (&self.context.server.broker, command.messages().next().is_some());
-        if broker.is_busy()
-            && (publishes || self.context.server.replica.engine().store().evaluation_settings().notifications.are_on())
-        {
-            return self.pipeline.hold_back(command, shape, operation::await_routing);
-        }
-        if publishes {
-            match broker.count_receivers(&command, &mut shape) {
-                Ok(work) => self.pipeline.add_work(work),
-                Err(error) => return self.pipeline.error(format_args!("ERR {error}")),
-            }
-        }
-        let replica = &self.context.server.replica;
-        let sets_expiry = command.sets_expiry();
-        if let Err(error) = check_write(replica, &command, size, sets_expiry) {
-            return self.pipeline.error(error);
-        }
-        if sets_expiry && !replica.is_ordered_time_confirmed() {
-            return self.pipeline.hold_back(command, shape, operation::confirm_ordered_time);
-        }
-        let (mut demand, growth) = replica.admission().estimate(&command, size);
-        let mut basis = Basis::Estimated;
-        let mut verdict = replica.reserve(demand, basis, growth);
-        if matches!(verdict, Err(Denial::Evaluate)) && self.pipeline.is_drained() {
-            if self.can_call(&command, &shape) {
-                return self.call_large(command, shape);
-            }
-            (demand, basis) = (measure(replica, &command, size, demand), Basis::Measured);
-            let (_, growth) = replica.admission().estimate(&command, size);
-            verdict = replica.reserve(demand, basis, growth);
-        }
-        // Besides executing the write, this replica encodes it and copies it to the WAL.
-        if verdict.is_ok()
-            && let Err(error) = memory::claim(Purpose::Request, demand.memory as usize + size)
-        {
-            self.context.counters.refused.add(1);
-            return self.pipeline.refuse(format_args!("ERR {error}"));
-        }
-        match verdict {
-            Ok(reservation) => {
-                let observer = audit::mass_deletion(&self.context.server.history, || self.auth.actor(), &command);
-                self.pipeline.submit_write(Admitted { size, estimate, reservation }, command, shape, permit, observer);
-            }
-            Err(Denial::Evaluate) => self.defer(command, shape),
-            Err(Denial::Wait) => self.pipeline.hold_back(command, shape, |context, command, shape| {
-                operation::await_admission(context, demand, basis, command, shape)
-            }),
-            Err(Denial::Refused(refusal)) => {
-                self.context.count_if_disk_full(&refusal);
-                self.pipeline.error(refusal_text(&refusal));
-            }
-        }
-    }
-
-    /// Returns whether a call can carry a command, and reply in its shape.
-    fn can_call(&self, command: &Command, shape: &Shape) -> bool {
-        let has_redis_reply = match &command.action {
-            Action::Transaction(transaction) => !transaction.all_or_nothing && matches!(shape, Shape::Transaction(_)),
-            // A take gets its slot from the pipeline. In calls, those of all clients would share one.
-            Action::Delivery(_) => false,
-            _ => *shape == Shape::Plain,
-        };
-        // The other paths allow a little more, and a standalone server may have much longer values.
-        let fits_only_in_batch =
-            || command.encoded_len() + command.parts().len() > MAX_CALL_LEN && !command.has_too_many_keys();
-        has_redis_reply && !fits_only_in_batch()
-    }
-
-    fn call_large(&mut self, command: Command, shape: Shape) {
-        if !self.pipeline.is_drained() {
-            return self.defer(command, shape);
-        }
-        match (command, shape) {
+    /// Sends a command as a call. The queue must be empty.
+    fn call_large(&mut self, plan: Plan, shape: Shape) {
+        match (plan.into_command(), shape) {
             (Command { action: Action::Transaction(transaction), .. }, Shape::Transaction(shapes)) => {
                 let mut commands = transaction.commands.into_iter();
                 let entries = shapes.into_iter().filter_map(|shape| match shape {
                     Shape::Answer(reply) => Some(Err(reply)),
-                    shape => Some(Ok(Request::Execute { command: commands.next()?, shape })),
+                    _ => commands.next().map(Step::Command).map(Ok),
                 });
                 self.call(scripts::exec_body(entries, self.pipeline.output().version()), transaction.preconditions);
             }
@@ -249,46 +167,41 @@ impl Router<'_> {
         }
     }
 
-    fn read(&mut self, command: Command, shape: Shape) {
-        let mut keys = 0;
-        let footprint = command.footprint(&mut |_, _| keys += 1);
-        let has_many_keys = keys > MAX_KEYS_PER_COMMAND;
+    fn read(&mut self, plan: Plan, shape: Shape) {
+        let (command, has_many_keys) = (plan.command(), plan.check_key_count().is_err());
         // A call allows more work than a pinned read, but a shorter reply.
-        let needs_pin = footprint == Footprint::Everything
+        let needs_pin = plan.footprint() == Footprint::Everything
             || has_many_keys
                 && matches!(command.action, Action::String(StringCommand::ReadMany { .. }))
                 && self.watches.is_empty();
-        if has_many_keys && !needs_pin && self.can_call(&command, &shape) {
-            return self.call_large(command, shape);
-        }
-        let replica = &self.context.server.replica;
-        let guard = self.watches.absence_guard(&command);
+        let needs_call = has_many_keys && !needs_pin && gate::can_call(&plan, &shape);
+        let guard = self.watches.absence_guard(command);
         // `EXEC` has already cleared the watched keys.
-        let has_preconditions = !command.preconditions().is_empty();
-        let is_stale = !has_preconditions && self.reads_stale();
-        if guard.is_none() && !needs_pin {
-            return self.read_keys(command, shape, is_stale);
+        let is_stale = command.preconditions().is_empty() && self.reads_stale();
+        if guard.is_none() && !needs_pin && !needs_call {
+            return self.read_keys(plan, shape, is_stale);
         }
         if !self.pipeline.is_drained() {
-            return self.defer(command, shape);
+            return self.defer(plan, shape);
         }
         let operation = match guard {
-            Some(guard) => watch::read_while_absent(self.context, self.pipeline.mailbox(), command, shape, guard),
+            _ if needs_call => return self.call_large(plan, shape),
+            Some(guard) => watch::read_while_absent(self.context, self.pipeline.mailbox(), plan, shape, guard),
             None if command.action == DatabaseCommand::Count.into() => {
-                operation::count(replica, command.database, shape, is_stale)
+                operation::count(&self.context.server.replica, command.database, shape, is_stale)
             }
             None => {
                 // A transaction or a `SORT` that may read any key is never stale.
                 let is_stale = is_stale && command.is_over_ranges();
-                operation::read_pinned(self.context, command, shape, is_stale, self.pipeline.calls_mut().stopwatch())
+                operation::read_pinned(self.context, plan, shape, is_stale, self.pipeline.calls_mut().stopwatch())
             }
         };
         self.pipeline.start(operation);
     }
 
-    fn read_keys(&mut self, command: Command, shape: Shape, is_stale: bool) {
+    fn read_keys(&mut self, plan: Plan, shape: Shape, is_stale: bool) {
         if self.pipeline.has_logged_commands() {
-            return self.pipeline.submit_logged_read(command, shape);
+            return self.pipeline.submit_logged_read(plan, shape);
         }
         let replica = &self.context.server.replica;
         let freshness = match is_stale {
@@ -297,15 +210,15 @@ impl Router<'_> {
             false => Freshness::ReadIndex,
         };
         if freshness != Freshness::ReadIndex {
-            if self.pipeline.is_drained() && self.pipeline.try_read(&command, &shape, freshness) {
+            if self.pipeline.is_drained() && self.pipeline.try_read(&plan, &shape, freshness) {
                 return;
             }
             // Without workers, the read succeeds as soon as the queue is empty.
             if replica.time_slices().is_none() {
-                return self.defer(command, shape);
+                return self.defer(plan, shape);
             }
         }
-        self.pipeline.submit_read(command, shape, freshness);
+        self.pipeline.submit_read(plan, shape, freshness);
     }
 
     /// Returns whether a read may be stale. Never after a `WATCH`: the state of a recovering replica can move
@@ -319,28 +232,7 @@ impl Router<'_> {
         self.may_read_stale() && !self.context.server.replica.statistics().is_removed.load(Ordering::Relaxed)
     }
 
-    fn defer(&mut self, command: Command, shape: Shape) {
-        self.pipeline.defer(Request::Execute { command, shape });
+    fn defer(&mut self, plan: Plan, shape: Shape) {
+        self.pipeline.hold_back(Wait::EarlierRequests, plan, shape);
     }
-}
-
-/// Replaces the estimate for a write that cannot be drafted by what it would write now, if this replica can tell.
-#[cold]
-fn measure(replica: &Replica, command: &Command, size: usize, estimate: Demand) -> Demand {
-    let Some(records_len) = replica.engine().store().measure_write(command, replica.read_time().now_ms) else {
-        return estimate;
-    };
-    let bytes = size as u64 + records_len;
-    Demand { disk: bytes, memory: bytes, worst_case: 0, ..estimate }
-}
-
-/// Checks a write against the size limits and the replica's clock. The error is the reply.
-fn check_write(replica: &Replica, command: &Command, size: usize, sets_expiry: bool) -> Result<(), String> {
-    let max = replica.max_batch_len();
-    if size > max {
-        return Err(format!("ERR the command takes {size} bytes in the log; at most {max} are allowed"));
-    }
-    // Reject it here: it would fail on every replica, after replicating a header of several megabytes.
-    command.check_keys().map_err(|error| format!("ERR {error}"))?;
-    check_clock(replica, sets_expiry)
 }

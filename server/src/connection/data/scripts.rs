@@ -11,13 +11,12 @@ use crate::connection::pipeline::Pipeline;
 use crate::connection::session::auth::Auth;
 use crate::context::ServerContext;
 use crate::proxy::stall::StallErrors;
-use crate::redis::Request;
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::script::call::{self, Answer, Body, Call, Step};
-use aborts::Caller;
+use aborts::Submitter;
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use skink_engine::command::{Command, Footprint, Precondition};
+use skink_engine::command::{Footprint, Plan, Precondition};
 use skink_engine::env::memory::{self, Purpose};
 use skink_replication::batch::WriteError;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
@@ -37,12 +36,10 @@ pub(crate) struct ScriptCalls {
     in_flight: Option<InFlight>,
 }
 
-/// Returns the call for an `EXEC`, given its [resolved](super::transaction::resolve) requests.
-pub(crate) fn exec_body(entries: impl IntoIterator<Item = Result<Request, Frame>>, version: ProtocolVersion) -> Body {
-    let step = |entry: Result<Request, Frame>| match entry {
-        Ok(Request::Script { database, request }) => Step::Script(database, request),
-        Ok(Request::Execute { command, .. }) => Step::Command(command),
-        Ok(Request::Connection(..)) => unreachable!("local requests are answered"),
+/// Returns the call for an `EXEC`, given the step or else the reply of each of its requests.
+pub(crate) fn exec_body(entries: impl IntoIterator<Item = Result<Step, Frame>>, version: ProtocolVersion) -> Body {
+    let step = |entry: Result<Step, Frame>| match entry {
+        Ok(step) => step,
         Err(frame) => {
             let mut reply = BytesMut::new();
             frame.write(&mut ReplyWriter::new(&mut reply, version));
@@ -54,12 +51,12 @@ pub(crate) fn exec_body(entries: impl IntoIterator<Item = Result<Request, Frame>
 
 impl ScriptCalls {
     /// Returns whether a command can travel with the scripts before it.
-    pub(crate) fn can_carry(&self, pipeline: &Pipeline, command: &Command) -> bool {
+    pub(crate) fn can_carry(&self, pipeline: &Pipeline, plan: &Plan) -> bool {
         pipeline.script_calls() > self.trailing_commands
             // Its reply must count the subscribers of this replica.
-            && command.message().is_none()
-            && command.footprint(&mut |_, _| ()) == Footprint::Keys
-            && pipeline.is_cheap(command)
+            && plan.command().message().is_none()
+            && plan.footprint() == Footprint::Keys
+            && pipeline.is_cheap(plan)
     }
 
     /// Queues a call. No command on keys may be unanswered.
@@ -80,7 +77,7 @@ impl ScriptCalls {
         if encoded.len() > MAX_CALL_LEN {
             let reason =
                 format!("a request with scripts or very many keys must have at most {MAX_CALL_LEN} bytes; split it");
-            Caller::of(auth).report_abort(server, call.body.first_script().as_ref(), &reason);
+            Submitter::of(auth).report_abort(server, call.body.first_script().as_ref(), &reason);
             return pipeline.error(format_args!("ERR {reason}"));
         }
         // The message to the leader is another copy.
@@ -102,7 +99,7 @@ impl ScriptCalls {
     ) -> Poll<Vec<Result<Answer, WriteError>>> {
         let has_capacity = pipeline.output().has_capacity();
         if self.in_flight.is_none() && has_capacity {
-            self.in_flight = Some(self.send_submission(Arc::clone(server), Caller::of(auth)));
+            self.in_flight = Some(self.send_submission(Arc::clone(server), Submitter::of(auth)));
         }
         let Some(Poll::Ready(answer)) = self.in_flight.as_mut().map(|submission| submission.as_mut().poll(cx)) else {
             self.backlog.lock().has_capacity = has_capacity;
@@ -123,7 +120,7 @@ impl ScriptCalls {
         }
     }
 
-    fn send_submission(&self, server: Arc<ServerContext>, caller: Caller) -> InFlight {
+    fn send_submission(&self, server: Arc<ServerContext>, caller: Submitter) -> InFlight {
         let backlog = Arc::clone(&self.backlog);
         Box::pin(async move {
             // Any script may publish.

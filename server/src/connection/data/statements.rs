@@ -20,6 +20,7 @@ use skink_engine::command::{Action, Command, KeyspaceCommand, RowCommand, RowOpe
 use skink_engine::key::{Space, ValueType};
 use std::collections::VecDeque;
 use std::net::IpAddr;
+use thiserror::Error;
 
 /// The first line of `EXPLAIN` for a search.
 const SEARCH_PLAN: &str = "search: no index; examines each hash that the conditions on KEY allow, up to any LIMIT";
@@ -62,33 +63,41 @@ impl PendingStatements {
     }
 }
 
-/// Parses a request's statements and checks that they may run together. The error is the reply.
+/// Why the statements of a request cannot run. It is displayed as the error reply.
+#[derive(Debug, Error)]
+pub(crate) enum InvalidStatements {
+    /// The parser's error has a caret line for humans, but a RESP error must be a single line.
+    #[error("SYNTAX {}", one_line(&.0.to_string()))]
+    Syntax(#[from] statement::StatementError),
+    #[error("ERR {0}")]
+    Combination(&'static str),
+}
+
+/// Parses a request's statements and checks that they may run together.
 pub(crate) fn parse(
     text: &Bytes,
     database: Space,
     max_value_len: usize,
     watches: &Watches,
-) -> Result<Vec<Statement>, String> {
-    let mut statements = statement::parse_script(text, Limits { max_value_len, ..Limits::default() })
-        // The error has a caret line for humans, but a RESP error must be a single line.
-        .map_err(|error| format!("SYNTAX {}", one_line(&error.to_string())))?;
+) -> Result<Vec<Statement>, InvalidStatements> {
+    let mut statements = statement::parse_script(text, Limits { max_value_len, ..Limits::default() })?;
     statements.iter_mut().for_each(|statement| set_database(statement, database));
     let error = if !watches.is_empty() && statements.iter().any(is_writing_transaction) {
-        "ERR WATCH applies to EXEC, not to COMMIT; nothing was executed; use IF REVISION, or UNWATCH"
+        "WATCH applies to EXEC, not to COMMIT; nothing was executed; use IF REVISION, or UNWATCH"
     } else if !watches.is_empty() && statements.iter().any(is_search) {
-        "ERR a search by fields is not allowed during a WATCH; send UNWATCH first"
+        "a search by fields is not allowed during a WATCH; send UNWATCH first"
     } else if statements.len() == 1 {
         return Ok(statements);
     } else if !statements.iter().all(|it| matches!(it, Statement::Command { .. } | Statement::Search { .. })) {
-        "ERR a multi-statement request may only contain statements on keys"
+        "a multi-statement request may only contain statements on keys"
     } else if statements.iter().any(is_over_ranges) {
-        "ERR DELETE WHERE, READ WHERE and COUNT must be sent in a separate request"
+        "DELETE WHERE, READ WHERE and COUNT must be sent in a separate request"
     } else if statements.iter().any(|statement| matches!(statement, Statement::Command { is_stale: true, .. })) {
-        "ERR READ STALE must be sent in a separate request"
+        "READ STALE must be sent in a separate request"
     } else {
         return Ok(statements);
     };
-    Err(error.into())
+    Err(InvalidStatements::Combination(error))
 }
 
 /// Returns whether a statement may start behind unanswered commands. A stale read may not: if the router deferred it,
@@ -106,7 +115,7 @@ pub(crate) fn execute(mut router: Router<'_>, address: Option<IpAddr>, statement
         Statement::Command { mut command, is_stale, .. } => {
             let shape = prepare(&mut command, rows, router.auth);
             router.wants_stale |= is_stale;
-            router.execute(command, shape);
+            router.execute(router.context.plan(command), shape, None);
         }
         Statement::Search { search, is_stale } => {
             router.wants_stale |= is_stale;
@@ -156,7 +165,8 @@ pub(crate) fn estimate_bytes(statements: &[Statement]) -> usize {
     let mut bytes = 0;
     for statement in statements {
         let Statement::Command { command, .. } = statement else { continue };
-        bytes += command.size() + (usize::from(command.is_transaction()) + command.parts().len()) * ENTRY_OVERHEAD;
+        bytes +=
+            command.encoded_len() + (usize::from(command.is_transaction()) + command.parts().len()) * ENTRY_OVERHEAD;
         command.footprint(&mut |_, _| bytes += 2 * size_of::<Bytes>());
     }
     bytes

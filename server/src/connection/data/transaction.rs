@@ -11,7 +11,7 @@ use crate::redis::{
 };
 use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
 use bytes::{Bytes, BytesMut};
-use skink_engine::command::{CommandError, Precondition};
+use skink_engine::command::{Plan, Precondition};
 use skink_engine::key::Space;
 use skink_engine::key::slot::Slot;
 use thiserror::Error;
@@ -29,7 +29,7 @@ const LOCAL_REPLIES_TOO_LONG: &str =
 pub(crate) enum QueueError {
     #[error("ERR Command not allowed inside a transaction")]
     NotAllowed,
-    /// The request or the transaction exceeds a limit. Holds the reason.
+    /// The transaction exceeds a limit. Holds the reason.
     #[error("ERR {0}")]
     OverLimit(String),
 }
@@ -38,20 +38,13 @@ pub(crate) enum QueueError {
 pub(crate) struct Queued {
     spec: &'static CommandSpec,
     /// A command on keys, a script or a [`LocalRequest`], or else the reply that is already known.
-    request: Result<Request, Frame>,
+    request: Result<Request<Plan>, Frame>,
 }
 
-/// The bytes of a request's arguments.
-pub(crate) struct ArgumentLens {
-    total: usize,
-    longest: usize,
-}
-
-/// Copies arguments that are about to be queued, so that they do not pin the whole input buffer.
-pub(crate) fn detach(arguments: &mut Arguments) -> ArgumentLens {
+/// Copies arguments that are about to be queued, so that they do not pin the whole input buffer. Returns their bytes.
+pub(crate) fn detach(arguments: &mut Arguments) -> usize {
     arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
-    let lens = || arguments.iter().skip(1).map(Bytes::len);
-    ArgumentLens { total: lens().map(|len| len + size_of::<Bytes>()).sum(), longest: lens().max().unwrap_or(0) }
+    arguments.iter().skip(1).map(|argument| argument.len() + size_of::<Bytes>()).sum()
 }
 
 #[derive(Default)]
@@ -93,7 +86,7 @@ impl Transaction {
     /// Returns the approximate memory used, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match &self.0 {
-            State::Queuing { commands, bytes, .. } => bytes + commands.len() * ENTRY_OVERHEAD,
+            State::Queuing { commands, bytes, .. } => bytes + commands.len() * (ENTRY_OVERHEAD + Plan::OVERHEAD),
             State::Closed | State::Aborted => 0,
         }
     }
@@ -181,21 +174,16 @@ impl Transaction {
         &mut self,
         server: &ServerContext,
         spec: &'static CommandSpec,
-        request: Result<Request, RequestError>,
-        lens: ArgumentLens,
+        request: Result<Request<Plan>, RequestError>,
+        arguments_len: usize,
     ) -> Result<(), QueueError> {
         let (len, request) = match request {
-            // Redis would execute this command, so the client does not expect its transaction to run without it.
-            Ok(Request::Execute { .. }) if lens.longest > server.max_value_len() => {
-                let error = CommandError::ValueTooLong { len: lens.longest as u64, max: server.max_value_len() };
-                return Err(QueueError::OverLimit(error.to_string()));
-            }
             // A blocking command does not wait in a transaction.
             Ok(Request::Execute { command, .. }) => {
                 // A call carries no key digests.
                 (command.encoded_len(), Ok(Request::Execute { command, shape: Shape::Plain }))
             }
-            Ok(request @ Request::Script { .. }) => (lens.total, Ok(request)),
+            Ok(request @ Request::Script { .. }) => (arguments_len, Ok(request)),
             Ok(Request::Connection(request, waits_for)) => match (spec.rules.in_multi, request) {
                 (InMulti::Ignored, _) => (0, Err(Frame::OK)),
                 (InMulti::Fails(error), _) => (0, Err(Frame::error(error))),
@@ -206,9 +194,9 @@ impl Transaction {
                     if let LocalRequest::Query(query) = &request
                         && let Some(reply) = query.constant_reply()
                     {
-                        (lens.total, Err(reply))
+                        (arguments_len, Err(reply))
                     } else {
-                        (lens.total, Ok(Request::Connection(request.into(), waits_for)))
+                        (arguments_len, Ok(Request::Connection(request.into(), waits_for)))
                     }
                 }
                 _ => return Err(QueueError::NotAllowed),
@@ -271,7 +259,7 @@ impl Transaction {
 pub(crate) fn resolve(
     queued: Vec<Queued>,
     mut answer: impl FnMut(LocalRequest) -> Frame,
-) -> Vec<Result<Request, Frame>> {
+) -> Vec<Result<Request<Plan>, Frame>> {
     let mut replies_len = 0;
     let entries = queued.into_iter().map(|queued| {
         let request = match queued.request? {

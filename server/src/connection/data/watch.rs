@@ -9,11 +9,13 @@ use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::connection::pipeline::operation::{Operation, OperationResult, read_barrier};
-use crate::proxy::errors::{check_active, refusal_text, report_fault};
+use crate::proxy::errors::{StepError, report_fault};
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::Shape;
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, Footprint, KeyspaceCommand, Precondition, Reply, Transaction};
+use skink_engine::command::{
+    Action, Command, CommandError, Footprint, KeyspaceCommand, Plan, Precondition, Reply, Transaction,
+};
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyBuf, Space};
 use skink_engine::position::Revision;
@@ -88,7 +90,7 @@ impl Watches {
         // Copy, so that the keys do not pin the whole input buffer.
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         if self.preconditions.len() + keys.len() > MAX_KEYS {
-            return self.finish(pipeline, Err("ERR too many keys are watched".into()));
+            return self.finish(pipeline, Err(CommandError::Other("too many keys are watched".into()).into()));
         }
         let replica = &context.server.replica;
         let before = replica.time_slices().map(|turns| (turns, turns.look()));
@@ -104,7 +106,7 @@ impl Watches {
     }
 
     /// Answers `WATCH`, given the revisions of its keys or the error reply.
-    pub(crate) fn finish(&mut self, pipeline: &mut Pipeline, result: Result<Vec<Precondition>, String>) {
+    pub(crate) fn finish(&mut self, pipeline: &mut Pipeline, result: Result<Vec<Precondition>, StepError>) {
         let this = Failure::One(self.last_hash);
         match result {
             Ok(found) => {
@@ -164,9 +166,10 @@ impl Watches {
 }
 
 /// Returns the revisions that were just read, or the error reply.
-fn check_found(replica: &Replica, found: Result<Vec<Precondition>, Fault>) -> Result<Vec<Precondition>, String> {
-    let found = found.map_err(|fault| report_fault(replica, &fault))?;
-    check_active(replica).map(|()| found)
+fn check_found(replica: &Replica, found: Result<Vec<Precondition>, Fault>) -> Result<Vec<Precondition>, StepError> {
+    let found = found.map_err(|fault| StepError::Read(report_fault(replica, &fault)))?;
+    replica.engine().store().check_active()?;
+    Ok(found)
 }
 
 fn hash(database: Option<Space>, keys: &[Bytes]) -> u64 {
@@ -192,13 +195,13 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
                 }
                 Ok(Ok(None)) => {
                     let read = Command::new(database, KeyspaceCommand::Exists { keys: keys.clone() });
-                    context.proxy.read_through_log(read, &mailbox).await.err()
+                    context.proxy.read_through_log(context.plan(read), &mailbox).await.err()
                 }
                 Ok(Err(refusal)) => Some(refusal),
                 Err(_) => return OperationResult::Close,
             };
             if let Some(refusal) = refusal {
-                return OperationResult::Watch(Err(refusal_text(&refusal)));
+                return OperationResult::Watch(Err(refusal.into()));
             }
         }
     })
@@ -230,27 +233,28 @@ fn revisions(
 pub(crate) fn read_while_absent(
     context: &Rc<ThreadContext>,
     mailbox: &Rc<Mailbox>,
-    command: Command,
+    plan: Plan,
     shape: Shape,
     AbsenceGuard { preconditions, covers_all_keys }: AbsenceGuard,
 ) -> Operation {
     let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
-    let guarded = Command::from(match command.action.clone() {
+    let guarded = Command::from(match plan.command().action.clone() {
         Action::Transaction(transaction) => Transaction { preconditions, ..transaction },
         _ => Transaction {
             preconditions,
-            commands: vec![command.clone()],
+            commands: vec![plan.command().clone()],
             all_or_nothing: false,
             guard: None,
             drafted: None,
         },
     });
+    let guarded = context.plan(guarded);
     Box::pin(async move {
         let replica = &context.server.replica;
         let mut reply = None;
         // Reads that may return values use the log, which accounts for their reply memory, unless the disk is full.
         if covers_all_keys || replica.lacks_disk_space() {
-            let read_set = ReadSet::of(&guarded, |key| replica.engine().store().hash(key));
+            let read_set = ReadSet::of(&guarded);
             let read = {
                 let (replica, guarded, settled_ms) = (Arc::clone(replica), guarded.clone(), mailbox.settled_ms());
                 move |view: &ReadView| {
@@ -270,8 +274,8 @@ pub(crate) fn read_while_absent(
             None => context.proxy.read_through_log(guarded, &mailbox).await,
         };
         match reply {
-            Ok(Reply::Aborted) => OperationResult::WatchedKeyAppeared(command, shape),
-            Ok(Reply::Transaction(mut replies)) if !command.is_transaction() && replies.len() == 1 => {
+            Ok(Reply::Aborted) => OperationResult::WatchedKeyAppeared(plan, shape),
+            Ok(Reply::Transaction(mut replies)) if !plan.command().is_transaction() && replies.len() == 1 => {
                 OperationResult::LoggedRead(Ok(replies.remove(0)), shape)
             }
             reply => OperationResult::LoggedRead(reply, shape),

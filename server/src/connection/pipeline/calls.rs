@@ -17,7 +17,7 @@ use crate::activity::counters::ThreadCounters;
 use crate::activity::slow_log::{self, SlowRequest};
 use crate::connection::ThreadContext;
 use crate::redis::{CommandSpec, ReplyMode};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use skink_engine::command::{Access, Reply};
 use skink_replication::types::metrics::{Stopwatch, rounded_micros};
 use std::collections::VecDeque;
@@ -28,11 +28,21 @@ use std::time::{Duration, Instant, SystemTime};
 /// A buffer of captured arguments that grew beyond this many bytes is freed when it is empty.
 const SMALL_CAPTURE: usize = 64 << 10;
 
+/// A clock reading, in nanoseconds since the connection was opened. These are much cheaper to subtract than instants.
+#[derive(Clone, Copy)]
+pub(crate) struct Time(u64);
+
+impl Time {
+    fn since(self, earlier: Time) -> Duration {
+        Duration::from_nanos(self.0.saturating_sub(earlier.0))
+    }
+}
+
 /// An unanswered request.
-struct Call {
+struct OpenRequest {
     /// `None` if the command is unknown or has the wrong number of arguments.
     spec: Option<&'static CommandSpec>,
-    started: Instant,
+    started: Time,
     /// Its own time so far, without that on `stopwatch`; `None` if it is unknown.
     own_time: Option<Duration>,
     stopwatch: Option<Stopwatch>,
@@ -50,29 +60,32 @@ struct Call {
 pub(crate) struct Calls {
     context: Rc<ThreadContext>,
     client: Arc<Client>,
-    calls: VecDeque<Call>,
+    calls: VecDeque<OpenRequest>,
     /// The arguments of `calls`, in case they turn out to be slow.
-    captured: BytesMut,
-    /// The most bytes that `captured` has held since it was allocated.
-    captured_peak: usize,
+    captured: Vec<u8>,
+    /// The bytes at its start that belong to answered requests.
+    captured_start: usize,
     /// The number of entries that have left the pipeline's queue.
     answered: u64,
-    /// The latest clock reading, and whether it is recent enough to use again.
-    clock: (Instant, bool),
+    opened: Instant,
+    /// The latest clock reading, and the same as a [`Time`] if it is recent enough to use again.
+    clock: (Instant, Option<Time>),
     latest_command: Option<&'static CommandSpec>,
     reply_mode: ReplyMode,
 }
 
 impl Calls {
     pub(crate) fn new(context: Rc<ThreadContext>, client: Arc<Client>) -> Calls {
+        let opened = Instant::now();
         Calls {
             context,
             client,
             calls: VecDeque::new(),
-            captured: BytesMut::new(),
-            captured_peak: 0,
+            captured: Vec::new(),
+            captured_start: 0,
             answered: 0,
-            clock: (Instant::now(), false),
+            opened,
+            clock: (opened, None),
             latest_command: None,
             reply_mode: ReplyMode::On,
         }
@@ -94,20 +107,21 @@ impl Calls {
 
     /// Returns the bytes of captured arguments.
     pub(crate) fn bytes(&self) -> usize {
-        self.captured.len()
+        self.captured.len() - self.captured_start
     }
 
     /// Discards the clock reading. Call this when time may have passed.
     pub(crate) fn forget_time(&mut self) {
-        self.clock.1 = false;
+        self.clock.1 = None;
     }
 
     /// Returns the clock reading, and takes one if there is none.
-    pub(crate) fn now(&mut self) -> Instant {
-        if !self.clock.1 {
-            self.clock = (Instant::now(), true);
-        }
-        self.clock.0
+    #[inline]
+    pub(crate) fn now(&mut self) -> Time {
+        *self.clock.1.get_or_insert_with(|| {
+            self.clock.0 = Instant::now();
+            Time((self.clock.0 - self.opened).as_nanos() as u64)
+        })
     }
 
     /// Starts measuring a request.
@@ -119,7 +133,7 @@ impl Calls {
         if self.reply_mode == ReplyMode::Skip {
             self.reply_mode = ReplyMode::On;
         }
-        self.calls.push_back(Call {
+        self.calls.push_back(OpenRequest {
             spec,
             started,
             own_time: Some(Duration::ZERO),
@@ -158,12 +172,17 @@ impl Calls {
         self.calls.iter().all(|call| call.is_silent)
     }
 
-    /// Returns whether this reply to the oldest request must not be sent. Confirmations of subscriptions are pushes,
-    /// which always are.
+    /// Returns whether the client wants no reply to the oldest request.
     #[inline]
-    pub(crate) fn suppresses(&self, reply: &[u8]) -> bool {
-        let is_push = |spec: &CommandSpec| spec.changes_subscriptions() && matches!(reply, [b'*' | b'>', ..]);
-        self.calls.front().is_some_and(|call| call.is_silent && !call.spec.is_some_and(is_push))
+    pub(crate) fn is_oldest_silent(&self) -> bool {
+        self.calls.front().is_some_and(|call| call.is_silent)
+    }
+
+    /// Sends the reply to the newest request in any reply mode, if it confirms subscriptions. Those are pushes.
+    pub(crate) fn send_if_push(&mut self) {
+        if let Some(call) = self.calls.back_mut() {
+            call.is_silent &= !call.spec.is_some_and(CommandSpec::changes_subscriptions);
+        }
     }
 
     /// Measures the newest request from now on, because it has slept.
@@ -177,11 +196,10 @@ impl Calls {
 
     /// Keeps the arguments of the newest request. Without this, it counts as denied.
     pub(crate) fn capture(&mut self, arguments: &[Bytes]) {
-        let Some(Call { spec: Some(spec), captured_len, .. }) = self.calls.back_mut() else { return };
+        let Some(OpenRequest { spec: Some(spec), captured_len, .. }) = self.calls.back_mut() else { return };
         let before = self.captured.len();
         if self.context.server.slow_log.threshold_us() >= 0 {
             slow_log::capture(spec, arguments, &mut self.captured);
-            self.captured_peak = self.captured_peak.max(self.captured.len());
         }
         *captured_len = Some(self.captured.len() - before);
     }
@@ -212,9 +230,9 @@ impl Calls {
     }
 
     /// Records that the oldest request has executed on this thread since `began`.
-    pub(crate) fn end_execution(&mut self, began: Instant) {
+    pub(crate) fn end_execution(&mut self, began: Time) {
         self.forget_time();
-        let time = self.now() - began;
+        let time = self.now().since(began);
         self.add_own_time(Some(time));
     }
 
@@ -240,7 +258,8 @@ impl Calls {
         self.answered += 1;
     }
 
-    /// Records the request that `reply` has completed, if any.
+    /// Records the request that `reply` has completed, if any. As in Redis, the statistics count errors by the code
+    /// that was sent, which a script may have chosen.
     pub(crate) fn finish(&mut self, mut reply: &[u8]) {
         let answered = self.answered;
         while let Some(call) = self.calls.pop_front_if(|call| call.ends_at.is_some_and(|end| end <= answered)) {
@@ -248,8 +267,8 @@ impl Calls {
         }
     }
 
-    fn record(&mut self, call: &Call, error: Option<&[u8]>) {
-        let duration = self.now().saturating_duration_since(call.started);
+    fn record(&mut self, call: &OpenRequest, error: Option<&[u8]>) {
+        let duration = self.now().since(call.started);
         let (counters, slow_log) = (&self.context.counters, &self.context.server.slow_log);
         error.inspect(|text| counters.count_error(text));
         let Some(spec) = call.spec else { return };
@@ -269,14 +288,22 @@ impl Calls {
                 answered_at: SystemTime::now(),
                 duration_us,
                 own_us: call.own_time.map(|time| rounded_micros(time.saturating_add(elsewhere).min(duration))),
-                captured: self.captured[..captured_len].into(),
+                captured: self.captured[self.captured_start..][..captured_len].into(),
                 client: Arc::clone(&self.client),
                 client_name: self.client.name(),
             });
         }
-        self.captured.advance(captured_len);
-        if self.captured_peak > SMALL_CAPTURE && self.captured.is_empty() {
-            (self.captured, self.captured_peak) = (BytesMut::new(), 0);
+        self.release_captured(captured_len);
+    }
+
+    /// Drops the oldest `len` bytes of captured arguments.
+    fn release_captured(&mut self, len: usize) {
+        self.captured_start += len;
+        if self.bytes() == 0 {
+            self.captured_start = 0;
+            if self.captured.capacity() > SMALL_CAPTURE { self.captured = Vec::new() } else { self.captured.clear() }
+        } else if self.captured_start > self.bytes().max(SMALL_CAPTURE) {
+            self.captured.drain(..std::mem::take(&mut self.captured_start));
         }
     }
 }

@@ -34,7 +34,7 @@ struct Stall {
 
 /// What the connection must do next.
 #[derive(PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Resolution {
     /// Check whether requests can start again.
     Continue,
     /// Close the connection, because each side waits for the other.
@@ -49,7 +49,7 @@ impl DeadlockWatch {
         socket: &mut Socket,
         backlog: &mut Backlog,
         output: &mut Output,
-    ) -> Poll<io::Result<Verdict>> {
+    ) -> Poll<io::Result<Resolution>> {
         let progress = socket.progress();
         self.0.take_if(|stall| stall.progress != progress);
         let stall = self.0.get_or_insert_with(|| Stall {
@@ -63,14 +63,14 @@ impl DeadlockWatch {
                 ReadAhead::Buffered => {
                     stall.full_since = None;
                     output.allow(backlog.len());
-                    return Poll::Ready(Ok(Verdict::Continue));
+                    return Poll::Ready(Ok(Resolution::Continue));
                 }
                 // The client is not blocked, so it may read later.
                 ReadAhead::Ended => return Poll::Pending,
                 ReadAhead::Full => {
                     let now = Instant::now();
                     if now - *stall.full_since.get_or_insert(now) >= DEADLOCK_TIMEOUT {
-                        return Poll::Ready(Ok(Verdict::Disconnect));
+                        return Poll::Ready(Ok(Resolution::Disconnect));
                     }
                     stall.pause.as_mut().reset(now + BACKLOG_CHECK_INTERVAL);
                 }

@@ -7,15 +7,16 @@ use crate::connection::ThreadContext;
 use crate::connection::admin::backup::Transfer;
 use crate::connection::admin::export::Snapshot;
 use crate::connection::session::pubsub::{Next, Prepared};
-use crate::proxy::errors::{refusal_text, write_error_text};
+use crate::gate::Wait;
+use crate::proxy::errors::{StepError, refusal_text, write_error_text};
 use crate::proxy::stall::StallErrors;
-use crate::proxy::throttle::{Demand, Permit};
+use crate::proxy::throttle::Permit;
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
 use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::ReadTime;
-use skink_engine::command::{Command, Precondition, Reply};
+use skink_engine::command::{Demand, Plan, Precondition, Reply};
 use skink_engine::engine::PinnedCut;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
@@ -25,6 +26,7 @@ use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
 use skink_replication::types::metrics::Stopwatch;
 use std::future::Future;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -70,13 +72,11 @@ pub(crate) enum OperationResult {
     /// A request about subscriptions, or `EXEC`, has what it waited for.
     Prepared(Box<Prepared>, Next),
     /// The current revisions of the keys to watch, or the error reply.
-    Watch(Result<Vec<Precondition>, String>),
+    Watch(Result<Vec<Precondition>, StepError>),
     /// A key watched as absent now exists. The read that detected this must still be executed.
-    WatchedKeyAppeared(Command, Shape),
-    /// A write has waited for a script, the ordered time, the routing of messages or admission, and is checked again.
-    Retry(Command, Shape),
-    /// A heavy write has waited for its permit, and is checked again.
-    Admitted(Command, Shape, Permit),
+    WatchedKeyAppeared(Plan, Shape),
+    /// A write has waited, possibly for this permit, and passes the gate again.
+    Retry(Plan, Shape, Option<Permit>),
     /// The replica cannot serve an up-to-date state.
     Refused(Refusal),
     /// The replica has stopped.
@@ -126,63 +126,57 @@ pub(crate) async fn unless_stalled<T, E>(
     }
 }
 
-/// Holds back a write that sets an expiry until the replica has seen the time of every acknowledged batch.
-pub(crate) fn confirm_ordered_time(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
-    let replica = Arc::clone(&context.server.replica);
-    Box::pin(async move {
-        // A read of no keys waits for the headers of old batches, but not for their execution.
-        let no_keys = ReadSet::keys(std::iter::empty(), |key| replica.engine().store().hash(key));
-        match read_barrier(Arc::clone(&replica), no_keys, false, |_| ()).await {
-            Ok(Ok(())) => {
-                replica.confirm_ordered_time();
-                OperationResult::Retry(command, shape)
-            }
-            Ok(Err(refusal)) => OperationResult::Refused(refusal),
-            Err(_) => OperationResult::Close,
-        }
-    })
-}
-
-/// Holds back a write until a long script has ended, so that it is dropped if its client gives up.
-pub(crate) fn await_script(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
-    let replica = Arc::clone(&context.server.replica);
-    Box::pin(async move {
-        while replica.awaits_long_script() {
-            tokio::time::sleep(SCRIPT_CHECK_INTERVAL).await;
-        }
-        OperationResult::Retry(command, shape)
-    })
-}
-
-/// Holds back a command that may publish messages or events until the earlier messages are routed.
-pub(crate) fn await_routing(context: &Rc<ThreadContext>, command: Command, shape: Shape) -> Operation {
-    let broker = Arc::clone(&context.server.broker);
-    Box::pin(async move {
-        broker.routed().await;
-        OperationResult::Retry(command, shape)
-    })
-}
-
-/// Holds back a write until the writes in flight, or a compaction, leave it enough disk space and memory.
-pub(crate) fn await_admission(
-    context: &Rc<ThreadContext>,
-    demand: skink_engine::command::Demand,
-    basis: Basis,
-    command: Command,
-    shape: Shape,
-) -> Operation {
+/// Holds back a write for as long as the gate has said. The earlier requests of its connection must be answered.
+pub(crate) fn wait(context: &Rc<ThreadContext>, reason: Wait, plan: Plan, shape: Shape) -> Operation {
     let context = Rc::clone(context);
     Box::pin(async move {
-        let replica = &context.server.replica;
-        let deadline = context.request_clock.now() + replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
-        while context.request_clock.now() < deadline {
-            tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await;
-            if replica.is_stalled() || !replica.admission().must_wait(demand, basis) {
-                return OperationResult::Retry(command, shape);
+        let (server, mut permit) = (&context.server, None);
+        let replica = &server.replica;
+        match reason {
+            Wait::EarlierRequests => {}
+            Wait::LongScript => {
+                while replica.awaits_long_script() {
+                    tokio::time::sleep(SCRIPT_CHECK_INTERVAL).await;
+                }
+            }
+            Wait::Shutdown => {
+                context.drain.begun().await;
+                return OperationResult::Refused(Refusal::ShuttingDown);
+            }
+            Wait::MessageRouting => server.broker.routed().await,
+            // A read of no keys waits for the headers of old batches, but not for their execution.
+            Wait::OrderedTime => {
+                match read_barrier(Arc::clone(replica), ReadSet::Keys(Default::default()), false, |_| ()).await {
+                    Ok(Ok(())) => replica.confirm_ordered_time(),
+                    Ok(Err(refusal)) => return OperationResult::Refused(refusal),
+                    Err(_) => return OperationResult::Close,
+                }
+            }
+            Wait::Admission(demand, basis) => {
+                if !await_admission(&context, demand, basis).await {
+                    return OperationResult::Refused(admission_timeout());
+                }
+            }
+            Wait::Throttle(load) => {
+                let timeout = replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
+                permit = Some(server.throttle.admit(load, || server.cluster_debt(), timeout).await);
             }
         }
-        OperationResult::Refused(admission_timeout())
+        OperationResult::Retry(plan, shape, permit)
     })
+}
+
+/// Waits until a write would be admitted or refused. Returns `false` after the request timeout.
+async fn await_admission(context: &ThreadContext, demand: Demand, basis: Basis) -> bool {
+    let replica = &context.server.replica;
+    let deadline = context.request_clock.now() + replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
+    while context.request_clock.now() < deadline {
+        tokio::time::sleep(ADMISSION_CHECK_INTERVAL).await;
+        if replica.is_stalled() || !replica.admission().must_wait(demand, basis) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the refusal of a write that has waited too long for admission.
@@ -194,35 +188,16 @@ pub(crate) fn admission_timeout() -> Refusal {
     )
 }
 
-/// Holds back a take during a shutdown, until its client can go to another replica.
-pub(crate) fn await_drain(context: &Rc<ThreadContext>) -> Operation {
-    let context = Rc::clone(context);
-    Box::pin(async move {
-        context.drain.begun().await;
-        OperationResult::Refused(Refusal::ShuttingDown)
-    })
-}
-
-/// Waits for a permit for a heavy write.
-pub(crate) fn await_permit(context: &ThreadContext, demand: Demand, command: Command, shape: Shape) -> Operation {
-    let server = Arc::clone(&context.server);
-    Box::pin(async move {
-        let timeout = server.replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
-        let permit = server.throttle.admit(demand, || server.cluster_debt(), timeout).await;
-        OperationResult::Admitted(command, shape, permit)
-    })
-}
-
 /// Runs a read of many keys, or one with a long reply, on a blocking thread against a cut pinned between two batches.
 /// No write waits for it or overtakes it. The cut is up to date unless `is_stale` is set.
 pub(crate) fn read_pinned(
     context: &Rc<ThreadContext>,
-    command: Command,
+    plan: Plan,
     shape: Shape,
     is_stale: bool,
     stopwatch: Stopwatch,
 ) -> Operation {
-    let (context, command) = (Rc::clone(context), Arc::new(command));
+    let (context, plan) = (Rc::clone(context), Arc::new(plan));
     Box::pin(async move {
         let replica = &context.server.replica;
         let (mut is_settled, mut awaited) = (false, None);
@@ -245,11 +220,11 @@ pub(crate) fn read_pinned(
                 now_ms,
                 settled_ms: if uses_local_clock(replica, is_stale) { now_ms } else { cut.time_ms() },
             };
-            let command = Arc::clone(&command);
+            let plan = Arc::clone(&plan);
             let stopwatch = stopwatch.clone();
             let read = move || {
                 let _lap = stopwatch.start();
-                (cut.read_large(&command, time).transpose(), permit)
+                (cut.read_large(&plan, time).transpose(), permit)
             };
             let outcome = run_blocking(read).await;
             // The read may have taken seconds.
@@ -322,14 +297,14 @@ pub(crate) async fn pin_with_time(
 pub(crate) fn read_through_log(
     context: &Rc<ThreadContext>,
     mailbox: &Rc<Mailbox>,
-    command: Command,
+    plan: Plan,
     shape: Shape,
     stopwatch: Stopwatch,
 ) -> Operation {
     let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
     Box::pin(async move {
-        match context.proxy.read_through_log(command.clone(), &mailbox).await {
-            Ok(reply) if reply.is_too_long() => read_pinned(&context, command, shape, false, stopwatch).await,
+        match context.proxy.read_through_log(plan.clone(), &mailbox).await {
+            Ok(reply) if reply.is_too_long() => read_pinned(&context, plan, shape, false, stopwatch).await,
             result => OperationResult::LoggedRead(result, shape),
         }
     })
@@ -355,16 +330,15 @@ pub(crate) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_st
 /// Runs `work` on a thread of Tokio's blocking pool. Fails if it panics, or without running it if no thread can start.
 pub(crate) fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Result<T, String>> {
+) -> impl Future<Output = io::Result<T>> {
     // If the pool is empty and cannot start a thread, Tokio panics but keeps the task for a later thread. The task
     // therefore receives its work only after it has been spawned.
     let (sender, receiver) = std::sync::mpsc::channel::<Box<dyn FnOnce() -> T + Send>>();
     let spawn = AssertUnwindSafe(|| tokio::task::spawn_blocking(move || receiver.recv().map(|work| work())));
     let task = catch_unwind(spawn).inspect(|_| drop(sender.send(Box::new(work))));
     async move {
-        let task =
-            task.map_err(|_| "the server cannot start a thread; check ulimit -u, or TasksMax in a systemd unit")?;
-        task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        let no_thread = "the server cannot start a thread; check ulimit -u, or TasksMax in a systemd unit";
+        task.map_err(|_| io::Error::other(no_thread))?.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 }
 
@@ -383,8 +357,8 @@ mod tests {
             assert_eq!(Arc::strong_count(&permit), 1, "the work must not stay queued");
             result
         };
-        assert_eq!(run(1 << 20), Ok(7));
+        assert_eq!(run(1 << 20).unwrap(), 7);
         // No address space has room for this stack. Unlike RLIMIT_NPROC, that also stops root.
-        assert!(run(1 << 60).unwrap_err().contains("cannot start a thread"));
+        assert!(run(1 << 60).unwrap_err().to_string().contains("cannot start a thread"));
     }
 }

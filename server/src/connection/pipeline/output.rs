@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use skink_engine::command::{Access, CommandError, Reply};
 use skink_engine::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose, SMALL_BUFFER};
 use skink_engine::error::Fault;
-use skink_replication::batch::WriteError;
+use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::runtime::Replica;
 use std::cell::Cell;
 use std::fmt::Display;
@@ -64,6 +64,19 @@ enum Mode {
     Blocking(Option<Reply>),
 }
 
+/// How the request of a reply has ended, as far as its connection acts on that.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Ending {
+    #[default]
+    Other,
+    /// It is a transaction that has committed.
+    Committed,
+    /// It had no effect, because it exceeds a limit, the disk or the memory.
+    TooLarge,
+    /// An error has replaced its reply, for which there was no memory.
+    ReplyLost,
+}
+
 /// Encoded replies that have not been sent yet.
 pub(crate) struct Output {
     buffer: BytesMut,
@@ -79,6 +92,8 @@ pub(crate) struct Output {
     was_full: bool,
     /// The lookups behind the reply that is being written.
     lookups: Lookups,
+    /// How the request of that reply has ended.
+    ending: Ending,
     mode: Mode,
 }
 
@@ -94,6 +109,7 @@ impl Output {
             room: Room::UpTo(MAX_OUTPUT),
             was_full: false,
             lookups: Lookups::default(),
+            ending: Ending::Other,
             mode: Mode::Plain,
         }
     }
@@ -107,15 +123,19 @@ impl Output {
         self.sent_len + self.len() as u64
     }
 
-    /// Returns whether the reply at offset `start` is an error.
-    pub(crate) fn is_error_at(&self, start: usize) -> bool {
-        self.buffer.get(start) == Some(&b'-')
+    /// Returns how the request of the reply that is being written has ended.
+    pub(crate) fn ending(&self) -> Ending {
+        self.ending
+    }
+
+    pub(crate) fn set_ending(&mut self, ending: Ending) {
+        self.ending = ending;
     }
 
     /// Withdraws the reply at offset `len`.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
-        self.lookups = Lookups::default();
+        (self.lookups, self.ending) = Default::default();
         self.take_withheld();
     }
 
@@ -148,6 +168,7 @@ impl Output {
 
     /// Returns the bytes written at offset `start` and after it, and the lookups behind them.
     pub(crate) fn take_written(&mut self, start: usize) -> (&[u8], Lookups) {
+        self.ending = Ending::Other;
         (self.buffer.get(start..).unwrap_or_default(), std::mem::take(&mut self.lookups))
     }
 
@@ -183,6 +204,7 @@ impl Output {
 
     fn refuse(&mut self, error: &str) {
         self.log_refusal(error);
+        self.ending = Ending::ReplyLost;
         self.writer().error(error);
     }
 
@@ -193,10 +215,19 @@ impl Output {
             *withheld = Some(reply);
             return;
         }
-        if let Reply::Failed(error) = &reply
-            && (reply.is_too_long() || matches!(error, CommandError::OutOfMemory(_)))
-        {
-            self.log_refusal(error);
+        match &reply {
+            // Most writes have this reply, which is the same in any shape.
+            Reply::Written(_) => return self.writer().ok(),
+            Reply::Transaction(_) => self.ending = Ending::Committed,
+            Reply::Failed(error) => {
+                if reply.is_too_long() || matches!(error, CommandError::OutOfMemory(_)) {
+                    self.log_refusal(error);
+                }
+                if error.is_limit() || matches!(error, CommandError::OverReservation { .. }) {
+                    self.ending = Ending::TooLarge;
+                }
+            }
+            _ => {}
         }
         self.lookups.count_reply(&reply);
         shape.present(reply).write(&mut self.writer());
@@ -268,6 +299,9 @@ impl Output {
         write: impl FnOnce(&mut Output, T),
     ) {
         let start = self.len();
+        if let Err(WriteError::Refused(Refusal::DiskFull(_) | Refusal::Rejected(_))) = result {
+            self.ending = Ending::TooLarge;
+        }
         match result {
             Ok(reply) => write(self, reply),
             Err(error) if access == Access::Write => self.writer().error(write_error_text(&error)),

@@ -10,7 +10,7 @@ use crate::context::ServerContext;
 use crate::history::Actor;
 use crate::net::Port;
 use crate::net::admission::ConnectionSlot;
-use crate::redis::{CommandSpec, Credentials, Flags};
+use crate::redis::Credentials;
 use crate::resp::{Frame, RequestLimits};
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -26,7 +26,6 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum bytes of unread replies for an unauthenticated client.
 const MAX_UNAUTHENTICATED_OUTPUT: usize = 4 << 10;
 
-const NO_AUTH: &str = "NOAUTH Authentication required.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. \
                            Are you sure your configuration is correct?";
 
@@ -111,14 +110,7 @@ impl Auth {
         Actor::new(self.user().map_or("", |user| user.name()), self.address)
     }
 
-    /// Checks that the client has authenticated, if this command requires it. The error is the reply.
-    pub(crate) fn require_login(&self, spec: &CommandSpec) -> Result<(), &'static str> {
-        let is_allowed = self.is_authenticated() || spec.flags.has(Flags::NO_AUTH);
-        if is_allowed { Ok(()) } else { Err(NO_AUTH) }
-    }
-
-    /// Checks the user's permissions after [`Auth::require_login`]. The needs are worked out only for a restricted
-    /// user.
+    /// Checks the permissions of a client that has logged in. The needs are worked out only for a restricted user.
     pub(crate) fn authorize<'a, I: IntoIterator<Item = Needs<'a>>>(
         &self,
         needs: impl FnOnce() -> I,
@@ -133,11 +125,6 @@ impl Auth {
             (Denial::Command(_), Some(user)) => format!("NOPERM {}", denial.details(user.name())),
             _ => denial.to_string(),
         }
-    }
-
-    /// Returns whether the user may send this command with any arguments. Many users lack nothing but channels.
-    pub(crate) fn always_allows(&self, spec: &CommandSpec) -> bool {
-        !spec.flags.has(Flags::PUBSUB) && self.user().is_some_and(|user| user.has_all_commands_and_keys())
     }
 
     /// Adopts the user's current rules. Returns `false` if it was removed or disabled. Unless the users have changed,

@@ -18,7 +18,7 @@
 //! All commands on a slot pass through one proxy, which keeps them in order (O3). An abandoned slot is never used
 //! again, and the leader returns its element.
 
-use skink_engine::command::family::delivery::{self, DeliverySlot};
+use skink_engine::command::family::delivery::DeliverySlot;
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_replication::batch::WriteError;
 use skink_replication::cluster::status::Incidents;
@@ -62,7 +62,7 @@ pub struct Deletion(Vec<DeliverySlot>);
 impl Deletion {
     /// Returns the command to submit through the ledger's proxy.
     pub fn command(&self) -> Command {
-        delivery::confirm(&self.0)
+        Command::confirm_deliveries(&self.0)
     }
 }
 

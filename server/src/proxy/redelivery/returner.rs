@@ -39,7 +39,7 @@ impl Returner {
                 && bytes < STEP_BYTES
                 && let Some(command) = engine.store().return_command(*open)?
             {
-                bytes += command.size() + open.len as usize;
+                bytes += command.encoded_len() + open.len as usize;
                 commands.push(command);
             }
         }

@@ -73,7 +73,7 @@ const ACL_SUBCOMMANDS: &[CommandSpec] = &[
     row(V0_2, "acl|genpass [bits]", -2, ANYONE).runs(REPORT, "Returns a random password.", generate_password),
     row(V0_2, "acl|dryrun username command [argument ...]", -4, QUERY)
         .runs(REPORT, "Checks whether a user may run a command.", |mut reader| {
-            request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all().into()) })
+            request(AclRequest::DryRun { user: reader.required()?, arguments: Box::new(reader.all()) })
         })
         .with_secrets(Secrets::From(3)),
     row(V0_2, "acl|setuser username [rule ...]", -3, ADMIN)

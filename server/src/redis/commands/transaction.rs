@@ -7,7 +7,7 @@ use crate::redis::table::Release::{self, V0_2};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row};
 use crate::redis::{ConnectionRequest, Shape};
 use crate::resp::Frame;
-use skink_engine::command::{Command, Precondition, Transaction};
+use skink_engine::command::{Plan, Precondition, Transaction};
 
 const FLAGS: Flags = Flags::FAST.and(Flags::LOADING);
 
@@ -42,14 +42,12 @@ fn watch(reader: ArgumentReader) -> Requested {
 }
 
 /// Combines the commands between `MULTI` and `EXEC` into one, and returns it with the shape of its reply. An entry is a
-/// command, or a reply that is already known.
-pub fn transaction(entries: Vec<Result<Command, Frame>>, preconditions: Vec<Precondition>) -> (Command, Shape) {
-    let (mut commands, mut shapes) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
+/// command, or a reply that is already known. `seed` is that of the plans.
+pub fn transaction(entries: Vec<Result<Plan, Frame>>, preconditions: Vec<Precondition>, seed: u64) -> (Plan, Shape) {
+    let (mut plans, mut shapes) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
     for entry in entries {
-        shapes.push(entry.map(|command| commands.push(command)).map_or_else(Shape::Answer, |()| Shape::Plain));
+        shapes.push(entry.map(|plan| plans.push(plan)).map_or_else(Shape::Answer, |()| Shape::Plain));
     }
-    (
-        Transaction { preconditions, commands, all_or_nothing: false, guard: None, drafted: None }.into(),
-        Shape::Transaction(shapes),
-    )
+    let make = |commands| Transaction { preconditions, commands, all_or_nothing: false, guard: None, drafted: None };
+    (Plan::of_transaction(plans, seed, make), Shape::Transaction(shapes))
 }

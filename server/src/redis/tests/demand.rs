@@ -2,9 +2,11 @@
 
 use crate::redis::{Request, parse};
 use bytes::Bytes;
+use skink_engine::command::Sizes;
 use skink_engine::command::{Command, Context, Growth, Transaction};
 use skink_engine::engine::{Engine, EngineOptions};
 use skink_engine::env::sim::environment;
+use skink_engine::key::Key;
 use skink_engine::position::Instance;
 
 const MAX_VALUE_LEN: usize = 1 << 20;
@@ -79,22 +81,22 @@ fn estimate_covers_the_written_bytes() {
             _ => Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None }
                 .into(),
         };
-        let demand = write.demand(
-            write.size(),
-            MAX_VALUE_LEN,
-            &|key| (engine.store().size_of(key), Growth::default()),
-            &mut |_, _| (),
-        );
-        let written = write.encoded_len() as u64 + engine.store().measure_write(&write, 0).unwrap();
+        let (store, plan) = (engine.store(), engine.store().plan(write));
+        let look_up = |key: Key<'_>| (store.size_of(key), Growth::default());
+        let estimate = plan.cost(&Sizes { max_value_len: MAX_VALUE_LEN, look_up: &look_up, small_writes_len: 0 }).0;
+        let bound = plan.upper_bound(MAX_VALUE_LEN).map(|(cost, _)| cost.demand);
+        let written = plan.encoded_len() as u64 + store.measure_write(&plan, 0).unwrap();
         // The margin for a source that grows meanwhile must not hide a low estimate.
         let copies: usize = ["COPY", "STORE", "BITOP"].iter().map(|word| line.matches(word).count()).sum();
-        let disk = demand.disk.saturating_sub((copies * MAX_VALUE_LEN) as u64);
-        if disk.max(demand.worst_case) < written {
-            too_low.push(format!("{line} writes {written} bytes: {demand:?}"));
+        for demand in [Some(estimate.demand), bound, plan.fixed_demand()].into_iter().flatten() {
+            let disk = demand.disk.saturating_sub((copies * MAX_VALUE_LEN) as u64);
+            if disk.max(demand.worst_case) < written {
+                too_low.push(format!("{line} writes {written} bytes: {demand:?}"));
+            }
         }
         let context =
             Context { revision: Instance::new(number).unwrap().revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
-        assert!(!engine.store().execute(&write, context).unwrap().is_failure(), "{line}");
+        assert!(!store.execute_plan(&plan, context).unwrap().is_failure(), "{line}");
     }
     assert!(too_low.is_empty(), "{too_low:#?}");
 }

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use skink_engine::command::{CommandError, DatabaseCommand, Entry, Reply, Versioned};
 use skink_engine::key::ValueType;
 use skink_engine::position::Revision;
+use skink_engine::testing::{SEED, plan};
 
 fn encode(reply: &Reply, shape: &Shape, version: ProtocolVersion) -> String {
     let mut out = BytesMut::new();
@@ -104,9 +105,9 @@ fn failures_have_their_codes_in_every_shape() {
 
 #[test]
 fn transaction_interleaves_known_replies() {
-    let count = || Ok(DatabaseCommand::Count.into());
-    let (command, shape) = transaction(vec![count(), Err(Frame::simple("PONG")), count()], vec![]);
-    assert_eq!(command.parts().len(), 2);
+    let count = || Ok(plan(&DatabaseCommand::Count.into()));
+    let (command, shape) = transaction(vec![count(), Err(Frame::simple("PONG")), count()], vec![], SEED);
+    assert_eq!(command.command().parts().len(), 2);
     let replies = Reply::Transaction(vec![Reply::Integer(6), Reply::Integer(7)]);
     assert_eq!(encode(&replies, &shape, ProtocolVersion::Resp3), "*3\r\n:6\r\n+PONG\r\n:7\r\n");
     let rolled_back = Reply::RolledBack { index: 1, error: CommandError::KeyExists };

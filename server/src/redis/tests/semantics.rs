@@ -11,6 +11,7 @@ use redis_protocol::{resp2, resp3};
 use skink_engine::command::{Command, Context, Reply};
 use skink_engine::position::Revision;
 use skink_engine::testing::state::MapState;
+use skink_engine::testing::{SEED, plan};
 use std::collections::BTreeSet;
 
 #[derive(Default)]
@@ -151,10 +152,10 @@ proptest! {
             // Invalid requests and connection requests are tested elsewhere.
             let Ok(Request::Execute { command, shape }) = parse(arguments(&line)) else { continue };
             check(&state.execute(&command), &shape);
-            queued.push(Ok(command));
+            queued.push(Ok(plan(&command)));
         }
-        let (command, shape) = transaction(queued, vec![]);
-        check(&state.execute(&command), &shape);
+        let (command, shape) = transaction(queued, vec![], SEED);
+        check(&state.execute(command.command()), &shape);
     }
 }
 

@@ -104,7 +104,7 @@ fn declared_length_allocates_no_memory() {
     let mut decoder = RequestDecoder::new(limits);
     let mut buffer = BytesMut::from(&b"*1048576\r\n$536870912\r\nab"[..]);
     assert_eq!(decoder.decode(&mut buffer), Ok(None));
-    assert_eq!((decoder.arguments.capacity(), decoder.room(&buffer, 100)), (4, 100));
+    assert_eq!((decoder.arguments.capacity(), decoder.room(&buffer, 100)), (0, 100));
     buffer.resize(1000, 0);
     assert_eq!(decoder.room(&buffer, 100), 1000);
 }

@@ -49,6 +49,8 @@ fn refusals_keep_later_requests_from_doing_harm() {
     let mut wire = shards.low.wire();
     let (out_of_range, aborted) = ("-ERR DB index is out of range", "+QUEUED; -EXECABORT");
     wire.exchange("SELECT 1; SET b 1; PING", &format!("{out_of_range}; -ERR this connection's last SELECT; +PONG"));
+    let statistics = wire.say("INFO commandstats");
+    assert!(statistics.split("cmdstat_").any(|it| it.starts_with("select:") && it.contains("rejected_calls=0")));
     wire.exchange("SELECT 0; MULTI; SELECT 1; SET b 1; EXEC", &format!("+OK; +OK; {out_of_range}; {aborted}"));
     wire.exchange("WATCH a; MULTI; SET b 1; EXEC", &format!("-MOVED; +OK; {aborted}"));
     wire.exchange("MULTI; PUBLISH b m; SET b 1; EXEC", &format!("+OK; -ERR PUBLISH; {aborted}"));

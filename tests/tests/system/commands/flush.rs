@@ -45,6 +45,29 @@ fn many_keys_are_flushed_while_another_client_adds_more() {
     assert_in_steps(&mut wire);
 }
 
+/// With this much memory, the leader evaluates the flush like a script, which `SCRIPT KILL` can stop.
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn killed_flush_deletes_nothing() {
+    let _watchdog = Watchdog::minutes(10, "killed_flush_deletes_nothing");
+    let server = Server::start_with_memory(2048, &[]);
+    let [mut wire, mut admin] = [connect(&server), connect(&server)];
+    (0..90).for_each(|part| assert!(set_many(&mut wire, "old", part * 10_000..(part + 1) * 10_000).starts_with('+')));
+    let is_answered = AtomicBool::new(false);
+    let reply = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_answered.load(Ordering::Relaxed) && admin.say("SCRIPT KILL").starts_with('-') {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        });
+        let reply = wire.say("FLUSHDB");
+        is_answered.store(true, Ordering::Relaxed);
+        reply
+    });
+    assert!(reply.starts_with("-ERR Script killed"), "{reply}");
+    wire.exchange("DBSIZE", ":900000");
+}
+
 #[test]
 #[ignore = "slow: writes 270 MB"]
 fn long_keys_are_flushed_in_order_and_without_events() {

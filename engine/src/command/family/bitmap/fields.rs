@@ -1,11 +1,13 @@
 //! Reads and writes integers at bit offsets. A field of 64 bits spans up to 9 bytes, so it is handled in a window of
 //! 16.
 
-use crate::command::description::Cost;
+use crate::command::description::{CostModel, Usage};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::chunks::{Editor, string};
-use crate::command::{EventClass, Limit, Reply, Usage};
+use crate::command::notification::EventClass;
+use crate::command::reply::Reply;
+use crate::command::sizes::Limit;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -88,12 +90,12 @@ impl Field {
     }
 }
 
-pub(super) fn describe(fields: &[Field]) -> (Usage, Cost) {
+pub(super) fn describe(fields: &[Field]) -> (Usage, CostModel) {
     let (usage, cost) = match Field::written_len(fields) {
-        0 => (Usage::Read, Cost::SMALL),
-        len => (Usage::Update, Cost::edits(fields.len() as u32, len)),
+        0 => (Usage::Read, CostModel::SMALL),
+        len => (Usage::Update, CostModel::edits(fields.len() as u32, len)),
     };
-    (usage, Cost { work: WORK_PER_FIELD * fields.len() as u64, ..cost })
+    (usage, CostModel { work: WORK_PER_FIELD * fields.len() as u64, ..cost })
 }
 
 /// Returns the result of each field.

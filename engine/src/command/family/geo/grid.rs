@@ -4,7 +4,7 @@
 //! the grid, called a cell, is one range of scores. Trigonometry comes from `libm`, because distances become state and
 //! must not depend on the platform (E2).
 
-use crate::command::Double;
+use crate::command::family::double::Double;
 use libm::{asin, cos, sin};
 use serde::{Deserialize, Serialize};
 use std::f64::consts::{FRAC_PI_2, PI};

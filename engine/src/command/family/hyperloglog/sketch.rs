@@ -9,7 +9,7 @@
 //!
 //! A run is `00nnnnnn` or `01nnnnnn nnnnnnnn` for n + 1 zeros, or `1vvvvvnn` for n + 1 times the value v + 1.
 
-use crate::command::CommandError;
+use crate::command::reply::CommandError;
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;

@@ -3,11 +3,16 @@
 use super::stored::{BY_MEMBER, encode, score_key, score_of};
 use super::{Aggregate, count, listing, on, push};
 use crate::command::evaluation::missing::TryEach;
+use crate::command::evaluation::tree::{Tree, WORK_PER_ENTRY};
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::collection::{member_hash, member_key, member_of, pay_for_sort};
+use crate::command::family::double::Double;
 use crate::command::family::set::{ENTRIES_PER_SEARCH, SetOperator};
-use crate::command::tree::{Tree, WORK_PER_ENTRY};
-use crate::command::{Double, EventClass, Limit, Order, Reply, Walk};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::Reply;
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use bytes::Bytes;
 use std::ops::Range;

@@ -2,10 +2,14 @@
 
 use super::{Edge, Page, Selection, count};
 use crate::command::evaluation::missing::TryEach;
+use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::collection::{MemberScan, member_key, member_of};
-use crate::command::tree::Tree;
-use crate::command::{Double, Item, Limit, Order, Walk};
+use crate::command::family::double::Double;
+use crate::command::range::Order;
+use crate::command::reply::sequence::Item;
+use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use bytes::Bytes;
 use smallvec::SmallVec;

@@ -3,10 +3,13 @@
 use super::id::Path;
 use super::{Interval, Keep, NewId, StreamId, Trim, fail};
 use crate::command::encoding::varint;
+use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::portion::Portion;
-use crate::command::tree::Tree;
-use crate::command::{EventClass, Form, Item, Order, Sequence, Walk};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::reply::sequence::{Form, Item, Sequence};
 use crate::key::ValueType;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

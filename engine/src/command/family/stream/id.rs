@@ -1,8 +1,10 @@
 //! The ids of stream entries, as text and as parts of a tree's keys.
 
+use crate::command::evaluation::tree::Tree;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::tree::Tree;
-use crate::command::{Item, Limit, Reply, Sequence};
+use crate::command::reply::Reply;
+use crate::command::reply::sequence::{Item, Sequence};
+use crate::command::sizes::Limit;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;

@@ -4,8 +4,12 @@ use super::entries::{Stream, whole};
 use super::groups::{Consumer, ConsumerGroup};
 use super::id::Path;
 use super::{Interval, Trim};
+use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::{Form, Item, Limit, Order, Reply, Sequence, Walk};
+use crate::command::range::Order;
+use crate::command::reply::Reply;
+use crate::command::reply::sequence::{Form, Item, Sequence};
+use crate::command::sizes::Limit;
 use bytes::Bytes;
 
 /// The work of building a field of a report, and of encoding it for the client.

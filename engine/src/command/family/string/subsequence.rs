@@ -9,7 +9,8 @@
 
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::chunks::{len_of, read_all};
-use crate::command::{CommandError, Limit, Reply};
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::Limit;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,8 @@
 //! | Any other write | If it can read an uncertain key, all keys that it can write are doubtful. |
 //!
 //! The commands of a transaction count one by one, unless an uncertain key can decide whether it commits. Its new
-//! trees are numbered in order, so those that follow a doubtful write may have other ids than in the intact state. Later
-//! large calls name records by these ids, so the keys of such trees are doubtful too.
+//! trees are numbered in order, so those that follow a doubtful write may have other ids than in the intact state.
+//! Later large calls name records by these ids, so the keys of such trees are doubtful too.
 //!
 //! The rules assume that no command exceeded a limit on work or size only because of data that is now lost.
 

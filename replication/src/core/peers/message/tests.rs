@@ -88,7 +88,7 @@ fn samples() -> Vec<PeerMessage> {
     samples.push(PeerMessage::Overdue(vec![crate::paxos::ReplicaId::new(3).unwrap()]));
     samples.extend([PeerMessage::Ping, PeerMessage::Pong].map(|kind| kind(std::time::Duration::from_millis(1500))));
     samples.push(PeerMessage::Note(Bytes::from_static(b"note")));
-    let refusals = [Refusal::DiskFull, Refusal::NoMajority, Refusal::Unavailable, Refusal::Rejected];
+    let refusals = [Refusal::DiskFull, Refusal::NoMajority, Refusal::Unavailable, Refusal::Rejected, Refusal::Killed];
     let mut outcomes =
         vec![Ok("reply".into()), Err(WriteError::Uncertain("why".into())), Err(Refusal::ShuttingDown.into())];
     outcomes.extend(refusals.map(|kind| Err(kind("why".into()).into())));

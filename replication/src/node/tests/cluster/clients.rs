@@ -31,14 +31,35 @@ impl Cluster {
 
     /// Submits a command at a replica.
     pub(in crate::node::tests) fn execute(&mut self, number: u8, command: Command) -> Answer<BatchOutcome> {
-        self.submit(number, vec![LocalCommand::ordered(command)])
+        self.submit(number, vec![command])
     }
 
-    /// Submits a batch at a replica.
-    pub(in crate::node::tests) fn submit(&mut self, number: u8, commands: Vec<LocalCommand>) -> Answer<BatchOutcome> {
+    /// Submits a batch at a replica. All of its commands are ordered.
+    pub(in crate::node::tests) fn submit(&mut self, number: u8, commands: Vec<Command>) -> Answer<BatchOutcome> {
+        self.submit_ordering(number, commands, |_| true)
+    }
+
+    /// Like [`Cluster::submit`], but only this replica executes the reads.
+    pub(in crate::node::tests) fn submit_with_local_reads(
+        &mut self,
+        number: u8,
+        commands: Vec<Command>,
+    ) -> Answer<BatchOutcome> {
+        self.submit_ordering(number, commands, |command| !command.is_read_only())
+    }
+
+    fn submit_ordering(
+        &mut self,
+        number: u8,
+        commands: Vec<Command>,
+        is_ordered: fn(&Command) -> bool,
+    ) -> Answer<BatchOutcome> {
         let node = self.node(number);
-        let (content, payload) =
-            crate::batch::BatchEncoder::default().encode(&commands, |key| node.core.cx.engine.store().hash(key));
+        let store = node.core.cx.engine.store();
+        let local =
+            |command| LocalCommand { is_ordered: is_ordered(&command), plan: store.plan(command), stopwatch: None };
+        let commands: Vec<LocalCommand> = commands.into_iter().map(local).collect();
+        let (content, payload) = crate::batch::BatchEncoder::default().encode(&commands);
         let answer: Answer<BatchOutcome> = Answer::default();
         let told = Arc::clone(&answer);
         let batch = LocalBatch { proxy: 1, commands, content, payload };

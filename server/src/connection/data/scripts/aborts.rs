@@ -19,16 +19,16 @@ const NOT_OWNER: &str = "NOPERM the running script belongs to another user; kill
     all commands of @admin";
 
 /// The client that has sent a call.
-pub(crate) struct Caller {
+pub(crate) struct Submitter {
     pub(super) actor: Actor,
     pub(super) owner: Owner,
     client: Arc<Client>,
 }
 
-impl Caller {
-    pub(crate) fn of(auth: &Auth) -> Caller {
+impl Submitter {
+    pub(crate) fn of(auth: &Auth) -> Submitter {
         let owner = auth.user().map(|user| user.owner()).unwrap_or_default();
-        Caller { actor: auth.actor(), owner, client: Arc::clone(auth.client()) }
+        Submitter { actor: auth.actor(), owner, client: Arc::clone(auth.client()) }
     }
 
     /// Counts, logs and records a call that has exceeded a limit or was killed.
@@ -48,7 +48,7 @@ impl Caller {
 }
 
 /// Asks the leader to kill the busy script.
-pub(crate) fn kill(server: &ServerContext, Caller { actor, owner, .. }: Caller) -> Operation {
+pub(crate) fn kill(server: &ServerContext, Submitter { actor, owner, .. }: Submitter) -> Operation {
     let history = Arc::clone(&server.history);
     let (sender, receiver) = oneshot::channel();
     // It is recorded here, because the client may have left.

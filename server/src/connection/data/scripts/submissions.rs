@@ -3,7 +3,7 @@
 //! The answer to one submission sends the next, on the replica's thread. If the connection did that, its calls would
 //! just miss the next round, and wait for a whole commit more.
 
-use super::aborts::Caller;
+use super::aborts::Submitter;
 use crate::connection::admin::audit;
 use crate::connection::pipeline::operation::unless_stalled;
 use crate::context::ServerContext;
@@ -65,7 +65,7 @@ impl SentSubmission {
     pub(super) fn send(
         server: &Arc<ServerContext>,
         backlog: &Arc<Mutex<UnansweredCalls>>,
-        caller: Caller,
+        caller: Submitter,
     ) -> SentSubmission {
         let submission = backlog.lock().next_submission();
         let (sender, receiver) = oneshot::channel();
@@ -96,9 +96,11 @@ impl SentSubmission {
 }
 
 /// Decodes an answer. Its flush or abort is recorded here, because the client may have left.
-fn decode(server: &ServerContext, caller: &Caller, outcome: CallOutcome) -> Result<Answer, WriteError> {
+fn decode(server: &ServerContext, caller: &Submitter, outcome: CallOutcome) -> Result<Answer, WriteError> {
     match &outcome {
-        Err(WriteError::Refused(Refusal::Rejected(reason))) => caller.report_abort(server, None, reason),
+        Err(WriteError::Refused(Refusal::Rejected(reason) | Refusal::Killed(reason))) => {
+            caller.report_abort(server, None, reason)
+        }
         Err(WriteError::Refused(Refusal::ScriptAborted { script, reason, .. })) => {
             caller.report_abort(server, Some(script), reason)
         }

@@ -4,7 +4,7 @@ use super::{KEY, MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert
 use bytes::Bytes;
 use proptest::strategy::Strategy;
 use skink_engine::command::family::collection::{Indexes, MemberScan};
-use skink_engine::command::family::delivery::{DROPPED, DeliverySlot, RETURNED, confirm};
+use skink_engine::command::family::delivery::{DROPPED, DeliverySlot, RETURNED};
 use skink_engine::command::family::hash::HashOperation;
 use skink_engine::command::family::keyspace::Property;
 use skink_engine::command::family::list::{ListOperation, Side};
@@ -72,7 +72,7 @@ pub(super) fn deliveries(recorder: &mut Recorder<'_>) {
         (300, Side::Left, vec![], RETURNED, 0),
         (300, Side::Right, vec![], RETURNED, 0),
         (2, Side::Right, vec![Put::new(PutMode::Upsert, KEY, "").into()], DROPPED, 0),
-        (2, Side::Right, vec![confirm(&[slot])], Reply::Null, 0),
+        (2, Side::Right, vec![Command::confirm_deliveries(&[slot])], Reply::Null, 0),
         (1, Side::Right, vec![take(Side::Left, true).into()], Reply::Null, 0),
         (2, Side::Right, vec![take(Side::Left, true).into()], Reply::Null, 1),
         (2, Side::Right, vec![take(Side::Left, false).into()], Reply::Null, 0),
@@ -108,7 +108,7 @@ pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
         for command in &commands {
             draft.evaluate(command).unwrap();
         }
-        let apply = draft.close().unwrap().unwrap();
+        let apply = draft.close().unwrap().unwrap().into_command();
         assert!(matches!(apply.action, Action::Apply(_)));
         assert!(matches!(recorder.run(apply.clone()), Reply::Written(_)));
         assert_eq!(recorder.run(apply), Reply::Aborted);

@@ -67,7 +67,7 @@ pub(super) fn chunked_strings(recorder: &mut Recorder<'_>) {
         for command in [append(CHUNK_LEN), copy(&KEY, "copy")] {
             draft.evaluate(&command).unwrap();
         }
-        let apply = draft.close().unwrap().unwrap();
+        let apply = draft.close().unwrap().unwrap().into_command();
         assert!(matches!(recorder.run(apply), Reply::Written(_)));
         assert!(recorder.run(append(MAX_VALUE_LEN)).is_failure());
     }

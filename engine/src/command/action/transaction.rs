@@ -1,19 +1,14 @@
-//! Transactions: commands are evaluated in sequence on an overlay that holds the earlier commands' writes.
+//! Transactions, and the conditions under which they apply.
 
-use super::budget::Budget;
-use super::evaluate_part;
-use super::missing::add_missing;
-use super::write_set::Overlay;
-use crate::command::{Command, CommandError, Context, Drafted, Keys, Limit, OpenTrees, Outcome, Reply, View};
-use crate::error::Fault;
+use super::{Command, Drafted};
+use crate::command::evaluation::Context;
+#[cfg(doc)]
+use crate::command::reply::{CommandError, Reply};
 use crate::key::KeyBuf;
 use crate::position::Revision;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use std::cell::Cell;
 use std::sync::Arc;
-
-/// The work of iterating past a key that the transaction has changed.
-pub(super) const WORK_PER_CHANGE: u64 = 256;
 
 /// A requirement on a key that is checked before a transaction starts (`WATCH`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,71 +58,6 @@ impl Transaction {
     /// Creates a transaction that applies only where `guard` says.
     pub fn guarded(guard: Guard, commands: Vec<Command>) -> Transaction {
         Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: Some(guard), drafted: None }
-    }
-
-    /// Returns the replies and the combined effects, or no effects if the transaction does not commit.
-    pub(super) fn evaluate(
-        &self,
-        view: &dyn View,
-        context: Context,
-        budget: &mut Budget,
-        trees: &mut OpenTrees,
-    ) -> Result<Outcome, Fault> {
-        if self.guard.is_some_and(|guard| guard != Guard::of(context)) {
-            return Ok(Outcome::without_effect(Reply::Aborted));
-        }
-        for Precondition { key, revision } in &self.preconditions {
-            let visible = view.stored(key.as_key())?.filter(|stored| stored.is_visible_at(context.now_ms));
-            if visible.map(|stored| stored.revision) != *revision {
-                return Ok(Outcome::without_effect(Reply::Aborted));
-            }
-        }
-        let mut overlay = Overlay::new(view, context.revision);
-        let mut replies = Vec::with_capacity(self.commands.len());
-        let mut messages = Vec::new();
-        let mut scan_budget = budget.clone();
-        for (index, command) in self.commands.iter().enumerate() {
-            // An iteration passes the keys that earlier commands have deleted, without seeing them.
-            if command.is_over_ranges()
-                && let Err(error) = budget.spend(Limit::Work, WORK_PER_CHANGE * overlay.changed_keys(command.database))
-            {
-                return Ok(Outcome::without_effect(Reply::Failed(error)));
-            }
-            // Scan results differ between replicas, so they must not affect whether the transaction commits (E2).
-            if let Keys::Scan(_) = command.action.describe().keys {
-                replies.push(evaluate_part(command, &overlay, context, &mut scan_budget, None)?.reply);
-                continue;
-            }
-            let Outcome { reply, effects, messages: own_messages } =
-                evaluate_part(command, &overlay, context, budget, Some(trees)).map_err(|mut fault| {
-                    let rest = self.commands[index + 1..].iter().filter(|it| it.may_reach_nodes());
-                    add_missing(
-                        &mut fault,
-                        &mut rest.map(|it| Ok(evaluate_part(it, &overlay, context, budget, None).map(drop)?)),
-                    );
-                    fault
-                })?;
-            let error = match reply {
-                // The limits are the transaction's, so they cancel all commands in both modes.
-                Reply::Failed(
-                    CommandError::OverLimit { .. } | CommandError::KeyTooLong { .. } | CommandError::OutOfMemory(_),
-                ) => {
-                    return Ok(Outcome::without_effect(reply));
-                }
-                Reply::Failed(error) if self.all_or_nothing => error,
-                Reply::Entries { entries, is_truncated: true } if self.all_or_nothing => {
-                    CommandError::TooManyRows { count: entries.len() }
-                }
-                reply => {
-                    replies.push(reply);
-                    messages.extend(own_messages);
-                    overlay.apply(effects)?;
-                    continue;
-                }
-            };
-            return Ok(Outcome::without_effect(Reply::RolledBack { index, error }));
-        }
-        Ok(Outcome { reply: Reply::Transaction(replies), effects: overlay.into_effects()?, messages })
     }
 }
 

@@ -3,8 +3,11 @@
 //! It holds the latest change to each key, and turns those of one revision into the effects that the store commits. An
 //! [`Overlay`] shows them on top of the state.
 
+use crate::command::evaluation::view::{Stored, View, Walk};
+use crate::command::evaluation::{Effect, Effects};
+use crate::command::range::{Order, Range};
+use crate::command::settings::{EvaluationSettings, Settings};
 use crate::command::sizes::CHANGE_OVERHEAD;
-use crate::command::{Effect, Effects, EvaluationSettings, Order, Range, Settings, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType, record_len};
 use crate::position::Revision;

@@ -1,11 +1,16 @@
 //! Reads of what a decided command will write, before it is executed.
 
+use super::evaluate;
+use super::local_read::{ReadTime, read_local};
 use super::write_set::Overlay;
-use crate::command::{Command, Context, Effect, Effects, ReadTime, Reply, Stored, evaluate, read_local};
+use crate::command::evaluation::view::Stored;
+use crate::command::evaluation::{Context, Effect, Effects};
+use crate::command::plan::Plan;
+use crate::command::reply::Reply;
 use crate::error::Fault;
 use crate::key::Key;
 
-/// The effects of a [blind](Command::is_blind) command that has not been executed. They do not depend on the state, so
+/// The effects of a [blind](Plan::is_blind) command that has not been executed. They do not depend on the state, so
 /// a recovering replica can read one of its keys without installing the segments of the others.
 #[derive(Debug, Clone)]
 pub struct PendingWrite {
@@ -16,8 +21,8 @@ pub struct PendingWrite {
 impl PendingWrite {
     /// Evaluates a command as an active cluster does. The result has no keys if the command is not blind, or fails,
     /// for example on an oversized value.
-    pub fn of(command: &Command, context: Context) -> PendingWrite {
-        let outcome = command.is_blind().then(|| evaluate(command, &Overlay::empty(context.revision), context));
+    pub fn of(plan: &Plan, context: Context) -> PendingWrite {
+        let outcome = plan.is_blind().then(|| evaluate(plan, &Overlay::empty(context.revision), context));
         let effects = outcome.map(|outcome| outcome.expect("an empty view has no faults").effects);
         PendingWrite { context, effects: effects.unwrap_or_default() }
     }
@@ -40,9 +45,9 @@ impl PendingWrite {
     }
 
     /// Like [`Store::read_local`](crate::engine::Store::read_local), on a state that has only these keys.
-    pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
+    pub fn read_local(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let mut view = Overlay::empty(self.context.revision);
         view.apply(self.effects.clone())?;
-        read_local(command, &view, time, self.context.max_value_len, None)
+        read_local(plan, &view, time, self.context.max_value_len, None)
     }
 }

@@ -3,7 +3,8 @@
 use super::node::Node;
 use super::records::{Head, NodeId, TreeId};
 use super::separator;
-use crate::command::{Stored, Versioned};
+use crate::command::evaluation::view::Stored;
+use crate::command::reply::Versioned;
 use crate::error::Fault;
 use crate::key::{Key, ValueType};
 

@@ -4,7 +4,7 @@
 //! its effects, so forgetting it at any time changes nothing but the speed.
 
 use super::{Tree, TreeId};
-use crate::command::Effect;
+use crate::command::evaluation::Effect;
 use crate::key::Key;
 use crate::position::Revision;
 use smallvec::SmallVec;

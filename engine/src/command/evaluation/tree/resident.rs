@@ -10,9 +10,8 @@
 //! its key's head.
 
 use super::{OpenTrees, Tree};
-use crate::command::Command;
 use crate::env::memory::MemoryBudget;
-use crate::key::KeyHash;
+use crate::key::{Key, KeyHash};
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 
@@ -83,15 +82,14 @@ impl ResidentTrees {
     }
 
     /// Takes the trees of a command's keys. Another command that needs one meanwhile decodes its own.
-    pub(crate) fn take(&self, command: &Command) -> OpenTrees {
+    pub(crate) fn take<'k>(&self, keys: impl Iterator<Item = (Key<'k>, KeyHash)>) -> OpenTrees {
         let mut trees = OpenTrees::default();
-        command.footprint(&mut |key, _| {
+        for (key, hash) in keys {
             if !trees.is_full() {
-                let hash = KeyHash::of(key, self.seed);
                 let tree = self.shard(hash).lock().remove(hash, |tree| tree.owner.as_key() == key);
                 tree.into_iter().for_each(|tree| trees.keep(tree));
             }
-        });
+        }
         trees
     }
 

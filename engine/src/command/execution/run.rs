@@ -9,23 +9,26 @@
 
 use super::evaluate_locally;
 use super::write_set::WriteSet;
-use crate::command::{Command, Context, Effect, Footprint, Message, OpenTrees, Outcome, Reply, View};
+use crate::command::description::Footprint;
+use crate::command::evaluation::tree::OpenTrees;
+use crate::command::evaluation::view::View;
+use crate::command::evaluation::{Context, Effect, Outcome};
+use crate::command::notification::Message;
+use crate::command::plan::Plan;
+use crate::command::reply::Reply;
 use crate::key::Key;
 use crate::position::Revision;
 
 /// A run ends with the command that brings its replies and the growth of its tree to this many bytes.
 const MAX_LEN: usize = 1 << 20;
 
-impl Command {
+impl Plan {
     /// Returns the key of a command on a single collection. Consecutive ones with the same key can form a run.
     #[inline]
     pub(crate) fn run_key(&self) -> Option<Key<'_>> {
-        if !self.reaches_nodes() || self.is_transaction() {
-            return None;
-        }
-        let (mut last, mut count) = (None, 0);
-        let footprint = self.footprint(&mut |key, _| (last, count) = (Some(key), count + 1));
-        last.filter(|_| count == 1 && footprint == Footprint::Keys)
+        let command = self.command();
+        let is_on_one = command.reaches_nodes() && !command.is_transaction() && self.key_count() == 1;
+        (is_on_one && self.footprint() == Footprint::Keys).then(|| self.keys().next()).flatten().map(|it| it.key)
     }
 }
 
@@ -80,10 +83,10 @@ impl Run {
     }
 
     /// Evaluates the next command on `base` and the run's changes.
-    pub(crate) fn add(&mut self, command: &Command, base: &dyn View, context: Context) -> Added {
+    pub(crate) fn add(&mut self, plan: &Plan, base: &dyn View, context: Context) -> Added {
         let rejected = if self.trees.pending_tree.is_some() { Added::Spoiled } else { Added::No };
         let mut overlay = std::mem::take(&mut self.writes).over(base, context.revision);
-        let evaluated = evaluate_locally(command, &overlay, context, Some(&mut self.trees));
+        let evaluated = evaluate_locally(plan, &overlay, context, Some(&mut self.trees));
         // Deleting a record that was never stored would leave no tombstone, which a hand-off needs.
         let is_storable = |effect: &Effect| match effect {
             Effect::Delete { key } => base.contains(key.as_key()).unwrap_or(false),

@@ -10,11 +10,10 @@
 //! length in bytes. Heads and nodes are padded with zeros, because only a record of equal length is updated in place.
 
 use super::node::{Link, Node};
-use crate::command::MAX_KEY_LEN;
 use crate::command::encoding::varint;
+use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Effect, Evaluated, Evaluation};
-use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN, max_entry_len};
-use crate::command::{HIGHEST_MAX_VALUE_LEN, Limit, Stored};
+use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, Limit, MAX_KEY_LEN, max_entry_len};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;

@@ -1,7 +1,7 @@
 //! The encoding of a [`Command`]: its database (1 byte), its limit on written bytes if it has one, and its action. The
 //! high bit of the first byte says whether the limit is present, so most commands do not pay for it.
 
-use crate::command::Command;
+use super::Command;
 use crate::key::Space;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;

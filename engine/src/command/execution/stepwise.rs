@@ -6,14 +6,20 @@
 //!
 //! A transaction that outgrows those limits forgets its commands, and becomes an [`Apply`].
 
-use super::budget::Budget;
 use super::transaction::WORK_PER_CHANGE;
 use super::write_set::{Overlay, WriteSet};
 use super::{evaluate_part, evaluate_within};
-use crate::command::{
-    Apply, Command, Context, Drafted, Effect, Effects, Flush, Guard, Limit, Message, OpenTrees, Outcome, Reply,
-    Transaction, View, WriteKind,
-};
+use crate::command::action::{Apply, Drafted, Guard, Transaction};
+use crate::command::description::WriteKind;
+use crate::command::evaluation::budget::Budget;
+use crate::command::evaluation::tree::OpenTrees;
+use crate::command::evaluation::view::View;
+use crate::command::evaluation::{Context, Effect, Effects, Outcome};
+use crate::command::family::database::Flush;
+use crate::command::notification::Message;
+use crate::command::plan::Plan;
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::Limit;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space};
 use std::sync::Arc;
@@ -31,7 +37,7 @@ struct Results {
 /// How the open transaction will be logged.
 enum LogForm {
     Commands {
-        commands: Vec<Command>,
+        commands: Vec<Plan>,
         /// `None` if they must be evaluated again.
         results: Option<Results>,
     },
@@ -126,29 +132,30 @@ impl Stepwise {
     }
 
     /// Evaluates a command on `base` and all earlier effects, and adds it to the open transaction if it has any.
-    pub(crate) fn evaluate(&mut self, command: &Command, base: &dyn View) -> Result<Reply, Fault> {
+    pub(crate) fn evaluate(&mut self, plan: &Plan, base: &dyn View) -> Result<Reply, Fault> {
         let mut overlay = std::mem::take(&mut self.writes).over(base, self.context.revision);
-        let reply =
-            if command.is_read_only() { self.read(command, &overlay) } else { self.write(command, &mut overlay) };
+        let reply = if plan.is_read_only() { self.read(plan, &overlay) } else { self.write(plan, &mut overlay) };
         self.writes = overlay.into_writes();
         reply
     }
 
-    fn read(&mut self, command: &Command, overlay: &Overlay<'_>) -> Result<Reply, Fault> {
+    fn read(&mut self, plan: &Plan, overlay: &Overlay<'_>) -> Result<Reply, Fault> {
         let mut budget = self.budget.next_in_call();
-        Ok(evaluate_within(command, overlay, self.context, &mut budget, Some(&mut self.trees))?.reply)
+        Ok(evaluate_within(plan, overlay, self.context, &mut budget, Some(&mut self.trees))?.reply)
     }
 
-    fn write(&mut self, command: &Command, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
+    fn write(&mut self, plan: &Plan, overlay: &mut Overlay<'_>) -> Result<Reply, Fault> {
+        let (command, &[part]) = (plan.command(), plan.parts()) else {
+            return Ok(Reply::Failed(CommandError::NestedTransaction));
+        };
         let mut budget = self.budget.next_in_call();
         let scanned = if command.is_over_ranges() { overlay.changed_keys(command.database) } else { 0 };
-        let checked = command.check_keys_up_to(budget.max_keys());
-        if let Err(error) = checked.and_then(|()| budget.spend(Limit::Work, WORK_PER_CHANGE * scanned)) {
+        if let Err(error) = budget.spend(Limit::Work, WORK_PER_CHANGE * scanned) {
             return Ok(Reply::Failed(error));
         }
         let Outcome { reply, effects, messages } =
             evaluate_part(command, overlay, self.context, &mut budget, Some(&mut self.trees))?;
-        self.consumes = self.consumes || command.action.consumes();
+        self.consumes = self.consumes || part.consumes;
         if effects.is_empty() && messages.is_empty() {
             return Ok(reply);
         }
@@ -157,8 +164,8 @@ impl Stepwise {
             // `FLUSHDB` empties all segments if no other database has keys.
             Some(Effect::Flush) => WriteKind::LogOnly,
             // A worker that starts on a full disk must be able to store its scripts. Their total size is limited.
-            _ if command.database == Space::SCRIPTS => command.action.write_kind().min(WriteKind::Consume),
-            _ => command.action.write_kind(),
+            _ if command.database == Space::SCRIPTS => part.kind.min(WriteKind::Consume),
+            _ => part.kind,
         });
         if self.budget.add(&budget).is_err() {
             self.log_records();
@@ -166,7 +173,7 @@ impl Stepwise {
         self.flush = self.flush.max(command.flush());
         self.message_memory += messages.iter().map(Message::size).sum::<usize>();
         self.messages.extend(messages);
-        self.record(command, &reply, effects, overlay)?;
+        self.record(plan, &reply, effects, overlay)?;
         Ok(reply)
     }
 
@@ -174,18 +181,12 @@ impl Stepwise {
         self.closed_len + self.budget.spent(Limit::WrittenBytes) + self.budget.spent(Limit::ReplyBytes)
     }
 
-    fn record(
-        &mut self,
-        command: &Command,
-        reply: &Reply,
-        effects: Effects,
-        overlay: &mut Overlay<'_>,
-    ) -> Result<(), Fault> {
+    fn record(&mut self, plan: &Plan, reply: &Reply, effects: Effects, overlay: &mut Overlay<'_>) -> Result<(), Fault> {
         let is_long = self.len() > MAX_DRAFTED_LEN;
         let LogForm::Commands { commands, results } = &mut self.form else { return overlay.apply(effects) };
-        commands.push(command.clone());
+        commands.push(plan.clone());
         // The work of a range is only an upper bound here, because it counts the changes of earlier transactions.
-        if is_long || command.is_over_ranges() || effects.first() == Some(&Effect::Flush) {
+        if is_long || plan.command().is_over_ranges() || effects.first() == Some(&Effect::Flush) {
             *results = None;
         }
         if let Some(results) = results {
@@ -197,7 +198,11 @@ impl Stepwise {
 
     /// Closes the open transaction, and opens one at the next revision. An [`Apply`] takes the changes with it, so
     /// nothing may be evaluated after one.
-    pub(crate) fn close(&mut self, is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>) -> Result<Command, Fault> {
+    pub(crate) fn close(
+        &mut self,
+        seed: u64,
+        is_in_base: impl Fn(Key<'_>) -> Result<bool, Fault>,
+    ) -> Result<Plan, Fault> {
         let guard = Guard::of(self.context);
         let flush = self.flush.take();
         let messages = std::mem::take(&mut self.messages);
@@ -208,7 +213,7 @@ impl Stepwise {
             LogForm::Commands { commands, results } => (std::mem::take(commands), results.replace(Results::default())),
             LogForm::Records => {
                 let effects = std::mem::take(&mut self.writes).into_effects(guard.revision, &is_in_base)?.into_vec();
-                return Ok(Apply { guard, effects, messages, flush }.into());
+                return Ok(Plan::new(Apply { guard, effects, messages, flush }.into(), seed));
             }
         };
         // A fault shows again when the transaction is evaluated.
@@ -221,6 +226,9 @@ impl Stepwise {
         self.closed_len = self.len();
         self.budget = Budget::new(self.context.max_value_len);
         self.writes.end_revision();
-        Ok(Transaction { drafted, ..Transaction::guarded(guard, commands) }.into())
+        Ok(Plan::of_transaction(commands, seed, |commands| Transaction {
+            drafted,
+            ..Transaction::guarded(guard, commands)
+        }))
     }
 }

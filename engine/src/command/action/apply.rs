@@ -5,11 +5,13 @@
 //!   leader's draft does the work of such a call, and it can be cancelled. Applying the result costs the same for each
 //!   record, however it was computed. The command names no keys, so it conflicts with all others.
 
+use super::{Action, Command, Guard, Transaction};
+use crate::command::evaluation::tree::max_record_value_len;
+use crate::command::evaluation::{Context, Effect, Effects};
 use crate::command::family::database::Flush;
-use crate::command::{
-    Action, Command, CommandError, Context, Effect, Effects, Guard, MAX_KEY_LEN, Message, Reply, Transaction,
-    max_record_value_len,
-};
+use crate::command::notification::Message;
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::MAX_KEY_LEN;
 use serde::{Deserialize, Serialize};
 
 /// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
@@ -18,10 +20,10 @@ const WORK_PER_RECORD: u64 = 3000;
 /// What evaluating a guarded transaction would produce, so that the leader need not do so a second time.
 #[derive(Debug, PartialEq)]
 pub struct Drafted {
-    pub(super) replies: Vec<Reply>,
-    pub(super) effects: Effects,
-    pub(super) messages: Vec<Message>,
-    pub(super) work: u64,
+    pub(in crate::command) replies: Vec<Reply>,
+    pub(in crate::command) effects: Effects,
+    pub(in crate::command) messages: Vec<Message>,
+    pub(in crate::command) work: u64,
 }
 
 impl Eq for Drafted {}

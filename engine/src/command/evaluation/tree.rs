@@ -29,14 +29,16 @@ mod tests;
 pub(crate) use check::{CheckError, check_collection};
 pub(crate) use open::OpenTrees;
 pub use orphan::OrphanPart;
-pub(super) use orphan::reap;
+pub(in crate::command) use orphan::reap;
 pub use records::{Head, NodeId, TreeId, max_record_value_len};
 pub(crate) use resident::ResidentTrees;
 
-use super::evaluation::missing::add_missing;
-use super::evaluation::{Evaluated, Evaluation, Stop};
-use super::sizes::{ENTRY_MARGIN, max_entry_len, max_member_len};
-use super::{CommandError, Limit, Order, Stored, Walk};
+use super::missing::add_missing;
+use super::view::{Stored, Walk};
+use super::{Evaluated, Evaluation, Stop};
+use crate::command::range::Order;
+use crate::command::reply::CommandError;
+use crate::command::sizes::{ENTRY_MARGIN, Limit, max_entry_len, max_member_len};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType};
 use crate::position::Revision;
@@ -49,7 +51,7 @@ use std::ops::Range;
 const WORK_PER_LEVEL: u64 = 160;
 const WORK_PER_PUSH: u64 = 96;
 /// The work of passing one entry.
-pub(super) const WORK_PER_ENTRY: u64 = 32;
+pub(in crate::command) const WORK_PER_ENTRY: u64 = 32;
 /// A tree of more than about this many leaves is cleared by leaving its nodes to the reaper.
 const MAX_CLEARED_LEAVES: u64 = 64;
 /// Removing more entries than this at once may exceed the standard limit on work. Nothing tells beforehand how much a
@@ -67,7 +69,7 @@ const GROWTH_FACTOR: usize = 4;
 ///
 /// All methods charge their work to the command, and fail if that exceeds a limit or if a node cannot be read. Either
 /// all keys of a tree are distinct and in ascending order, or all are empty, as in a list.
-pub(super) struct Tree {
+pub(in crate::command) struct Tree {
     owner: KeyBuf,
     value_type: ValueType,
     expires_at_ms: u64,
@@ -84,7 +86,7 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Opens the collection under a key, or an empty one if there is none. Fails if the key holds another type.
-    pub(super) fn open(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
+    pub(in crate::command) fn open(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
         let Some(stored) = cx.typed(name, value_type)? else { return Ok(Tree::empty(cx, name, value_type)) };
         let key = Key::new(cx.database, name);
         let Some(mut tree) = cx.trees.as_mut().and_then(|trees| trees.take(key, stored.revision)) else {
@@ -97,7 +99,11 @@ impl Tree {
     }
 
     /// Creates an empty collection without an expiry. Saving it replaces whatever the key holds.
-    pub(super) fn replacing(cx: &mut Evaluation<'_>, name: &Bytes, value_type: ValueType) -> Evaluated<Tree> {
+    pub(in crate::command) fn replacing(
+        cx: &mut Evaluation<'_>,
+        name: &Bytes,
+        value_type: ValueType,
+    ) -> Evaluated<Tree> {
         let mut tree =
             Tree { revision: cx.lookup(name)?.map(|stored| stored.revision), ..Tree::empty(cx, name, value_type) };
         tree.touch();
@@ -141,7 +147,7 @@ impl Tree {
     }
 
     /// Writes a copy of a collection, including its nodes and its expiry, under `name`.
-    pub(super) fn copy(cx: &mut Evaluation<'_>, stored: Stored<'_>, name: &Bytes) -> Evaluated<()> {
+    pub(in crate::command) fn copy(cx: &mut Evaluation<'_>, stored: Stored<'_>, name: &Bytes) -> Evaluated<()> {
         let mut tree = Tree::decode(cx, name, stored)?;
         tree.root.detach(cx, &tree.nodes)?;
         tree.nodes = Nodes::default();
@@ -149,43 +155,43 @@ impl Tree {
     }
 
     /// Returns the name of the collection's key.
-    pub(super) fn name(&self) -> &[u8] {
+    pub(in crate::command) fn name(&self) -> &[u8] {
         &self.owner.name
     }
 
     /// Returns whether the key existed when it was opened.
-    pub(super) fn exists(&self) -> bool {
+    pub(in crate::command) fn exists(&self) -> bool {
         self.revision.is_some()
     }
 
     /// Returns the number of entries.
-    pub(super) fn len(&self) -> u64 {
+    pub(in crate::command) fn len(&self) -> u64 {
         self.len
     }
 
     /// Returns the bytes of all keys and values.
-    pub(super) fn data_len(&self) -> u64 {
+    pub(in crate::command) fn data_len(&self) -> u64 {
         self.data_len
     }
 
     /// Returns the few bytes that the collection's type keeps in the head. They are empty at first.
-    pub(super) fn metadata(&self) -> &[u8] {
+    pub(in crate::command) fn metadata(&self) -> &[u8] {
         &self.metadata
     }
 
-    pub(super) fn set_metadata(&mut self, metadata: Vec<u8>) {
+    pub(in crate::command) fn set_metadata(&mut self, metadata: Vec<u8>) {
         self.metadata = metadata;
         self.touch();
     }
 
     /// Sets the expiry time in milliseconds since the Unix epoch, or 0 for none.
-    pub(super) fn set_expiry(&mut self, expires_at_ms: u64) {
+    pub(in crate::command) fn set_expiry(&mut self, expires_at_ms: u64) {
         self.expires_at_ms = expires_at_ms;
         self.touch();
     }
 
     /// Makes saving rewrite the head, which `WATCH` notices, even if nothing changes.
-    pub(super) fn touch(&mut self) {
+    pub(in crate::command) fn touch(&mut self) {
         self.root.is_changed = true;
     }
 
@@ -200,7 +206,7 @@ impl Tree {
     }
 
     /// Returns the fault for an entry or metadata that the collection's type cannot decode.
-    pub(super) fn malformed(&self) -> Fault {
+    pub(in crate::command) fn malformed(&self) -> Fault {
         malformed(&self.owner.name)
     }
 
@@ -213,24 +219,24 @@ impl Tree {
     }
 
     /// Returns the rank of a key, or as an error the number of smaller keys, like `slice::binary_search`.
-    pub(super) fn search(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Result<u64, u64>> {
+    pub(in crate::command) fn search(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Result<u64, u64>> {
         self.pay_for_descent(cx, key)?;
         self.root.rank(cx, &self.nodes, key)
     }
 
     /// Returns the number of keys that are smaller than `key`.
-    pub(super) fn rank(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<u64> {
+    pub(in crate::command) fn rank(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<u64> {
         self.search(cx, key).map(|(Ok(rank) | Err(rank))| rank)
     }
 
     /// Returns the value of a key.
-    pub(super) fn get(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Option<&[u8]>> {
+    pub(in crate::command) fn get(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Option<&[u8]>> {
         self.pay_for_descent(cx, key)?;
         self.root.get(cx, &self.nodes, key)
     }
 
     /// Returns the key and value at a rank, which must exist.
-    pub(super) fn at(&mut self, cx: &mut Evaluation<'_>, rank: u64) -> Evaluated<(&[u8], &[u8])> {
+    pub(in crate::command) fn at(&mut self, cx: &mut Evaluation<'_>, rank: u64) -> Evaluated<(&[u8], &[u8])> {
         if rank >= self.len {
             return Err(self.malformed().into());
         }
@@ -239,7 +245,7 @@ impl Tree {
     }
 
     /// Visits the key and value at each of these ranks that exists.
-    pub(super) fn walk(
+    pub(in crate::command) fn walk(
         &mut self,
         cx: &mut Evaluation<'_>,
         ranks: Range<u64>,
@@ -265,23 +271,23 @@ impl Tree {
     }
 
     /// Sets the value of a key. Returns whether the key is new.
-    pub(super) fn put(&mut self, cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]) -> Evaluated<bool> {
+    pub(in crate::command) fn put(&mut self, cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]) -> Evaluated<bool> {
         self.write(cx, Place::ByKey, key, value)
     }
 
     /// Appends an entry, whose key must be greater than all others, or empty. This is much cheaper than [`Tree::put`].
-    pub(super) fn push(&mut self, cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]) -> Evaluated<()> {
+    pub(in crate::command) fn push(&mut self, cx: &mut Evaluation<'_>, key: &[u8], value: &[u8]) -> Evaluated<()> {
         self.write(cx, Place::Last, key, value).map(drop)
     }
 
     /// Inserts an entry with an empty key at a rank of at most [`Tree::len`].
-    pub(super) fn insert_at(&mut self, cx: &mut Evaluation<'_>, rank: u64, value: &[u8]) -> Evaluated<()> {
+    pub(in crate::command) fn insert_at(&mut self, cx: &mut Evaluation<'_>, rank: u64, value: &[u8]) -> Evaluated<()> {
         let place = if rank < self.len { Place::Before(rank) } else { Place::Last };
         self.write(cx, place, &[], value).map(drop)
     }
 
     /// Replaces the entry at a rank below [`Tree::len`] by one with an empty key.
-    pub(super) fn replace_at(&mut self, cx: &mut Evaluation<'_>, rank: u64, value: &[u8]) -> Evaluated<()> {
+    pub(in crate::command) fn replace_at(&mut self, cx: &mut Evaluation<'_>, rank: u64, value: &[u8]) -> Evaluated<()> {
         self.write(cx, Place::At(rank), &[], value).map(drop)
     }
 
@@ -304,13 +310,13 @@ impl Tree {
     }
 
     /// Removes a key. Returns whether it existed.
-    pub(super) fn remove(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<bool> {
+    pub(in crate::command) fn remove(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<bool> {
         let Ok(rank) = self.search(cx, key)? else { return Ok(false) };
         self.remove_ranks(cx, rank..rank + 1).map(|()| true)
     }
 
     /// Removes the entries at those of these ranks that exist.
-    pub(super) fn remove_ranks(&mut self, cx: &mut Evaluation<'_>, ranks: Range<u64>) -> Evaluated<()> {
+    pub(in crate::command) fn remove_ranks(&mut self, cx: &mut Evaluation<'_>, ranks: Range<u64>) -> Evaluated<()> {
         let is_large = self.len.min(self.data_len / node::max_len(cx) as u64) > MAX_CLEARED_LEAVES;
         if is_large && ranks.start == 0 && ranks.end >= self.len {
             (self.root, self.nodes, self.len, self.data_len) = Default::default();
@@ -325,7 +331,7 @@ impl Tree {
 
     /// Visits these ranks in ascending order, and removes the entries that `select` picks. Returns their number. This
     /// takes one pass, so it is much cheaper than removing many neighbors one by one.
-    pub(super) fn remove_if(
+    pub(in crate::command) fn remove_if(
         &mut self,
         cx: &mut Evaluation<'_>,
         ranks: Range<u64>,
@@ -345,13 +351,13 @@ impl Tree {
     }
 
     /// Writes what has changed, if anything. An empty collection is deleted, unless it is a stream.
-    pub(super) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
+    pub(in crate::command) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         let elements = self.len;
         self.save_counting(cx, elements)
     }
 
     /// Like [`Tree::save`], for a type whose entries are not its [elements](Head::elements).
-    pub(super) fn save_counting(mut self, cx: &mut Evaluation<'_>, elements: u64) -> Evaluated<()> {
+    pub(in crate::command) fn save_counting(mut self, cx: &mut Evaluation<'_>, elements: u64) -> Evaluated<()> {
         // The nodes of a large change are freed as they are written.
         let stays_open = cx.trees.is_some() && cx.work() <= open::MAX_WORK;
         if !self.root.is_changed {

@@ -13,6 +13,7 @@ use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use crate::testing::model::{Model, read_all};
+use crate::testing::plan;
 use crate::testing::state::MapState;
 use crate::testing::strategies::history;
 use bytes::Bytes;
@@ -75,7 +76,7 @@ impl Session {
     fn run(&mut self, command: impl Into<Command>) -> Run {
         self.revision += 1;
         let (view, context) = (Recorded(&self.state, RefCell::default()), self.context());
-        let outcome = evaluate(&command.into(), &view, context).unwrap();
+        let outcome = evaluate(&plan(&command.into()), &view, context).unwrap();
         let read = view.1.into_inner();
         let read_len = read.iter().filter_map(|key| self.state.entries().get(key)).map(|it| it.value.len()).sum();
         let (read, changed, mut written_len) = (read.len(), outcome.effects.len(), 0);
@@ -285,7 +286,7 @@ fn outdated_or_absent_node_is_reported() {
         outdated.insert(key.clone(), record);
         absent.remove(&key);
         for state in [outdated, absent].map(MapState::from) {
-            let result = evaluate(&hash(HashOperation::GetAll(Parts::Values)), &state, session.context());
+            let result = evaluate(&plan(&hash(HashOperation::GetAll(Parts::Values))), &state, session.context());
             assert!(matches!(&result, Err(Fault::Missing(keys)) if keys.iter().all(|it| *it == key)), "{result:?}");
         }
     }
@@ -337,7 +338,7 @@ proptest! {
             assert_eq!(state.stored(tree.anchor()).unwrap().unwrap().value, [&[key.space.get()], &key.name[..]].concat());
             let (source, destination) = (key.name.clone(), "copy".into());
             let copy = KeyspaceCommand::Copy { source, destination, database: None, replace: true };
-            evaluate(&Command::new(key.space, copy), &view, Session::default().context()).unwrap();
+            evaluate(&plan(&Command::new(key.space, copy)), &view, Session::default().context()).unwrap();
         }
         for node in state.entries().keys().filter(|key| key.space == Space::NODES) {
             let anchor = KeyBuf::new(Space::ANCHORS, node.name.slice(..12));
@@ -358,7 +359,7 @@ proptest! {
                 key.space.is_database() || key.space == Space::DELIVERIES || bits & 1 == 0
             });
             let outcome = loop {
-                match evaluate(&step.command, &MapState::from(records.clone()), step.context) {
+                match evaluate(&plan(&step.command), &MapState::from(records.clone()), step.context) {
                     Err(Fault::Missing(keys)) => {
                         assert!(!records.contains_key(&keys[0]), "{step:?} asks for a record that it has");
                         records.extend(keys.into_iter().map(|key| (key.clone(), state.entries()[&key].clone())));
@@ -387,7 +388,7 @@ proptest! {
                 **value = bytes.into();
             }
             let forged = MapState::from(records);
-            steps.iter().for_each(|step| drop(evaluate(&step.command, &forged, step.context)));
+            steps.iter().for_each(|step| drop(evaluate(&plan(&step.command), &forged, step.context)));
         }
     }
 }

@@ -4,9 +4,15 @@
 //! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
-use super::budget::Budget;
 use super::evaluate_claiming;
-use crate::command::{Command, Context, EvaluationSettings, OpenTrees, Order, Range, Reply, Stored, View, Walk};
+use crate::command::evaluation::Context;
+use crate::command::evaluation::budget::Budget;
+use crate::command::evaluation::tree::OpenTrees;
+use crate::command::evaluation::view::{Stored, View, Walk};
+use crate::command::plan::Plan;
+use crate::command::range::{Order, Range};
+use crate::command::reply::Reply;
+use crate::command::settings::EvaluationSettings;
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
@@ -39,27 +45,27 @@ impl ReadTime {
 /// # Panics
 /// Panics if the command writes.
 pub(crate) fn read_local(
-    command: &Command,
+    plan: &Plan,
     view: &dyn View,
     time: ReadTime,
     max_value_len: usize,
     trees: Option<&mut OpenTrees>,
 ) -> Result<Option<Reply>, Fault> {
-    read_within(command, view, time, max_value_len, &mut Budget::local(max_value_len), trees)
+    read_within(plan, view, time, max_value_len, &mut Budget::local(max_value_len), trees)
 }
 
 /// Like [`read_local`], but the memory budget bounds the reply.
 pub(crate) fn read_large(
-    command: &Command,
+    plan: &Plan,
     view: &dyn View,
     time: ReadTime,
     max_value_len: usize,
 ) -> Result<Option<Reply>, Fault> {
-    read_within(command, view, time, max_value_len, &mut Budget::large_read(max_value_len), None)
+    read_within(plan, view, time, max_value_len, &mut Budget::large_read(max_value_len), None)
 }
 
 fn read_within(
-    command: &Command,
+    plan: &Plan,
     view: &dyn View,
     time: ReadTime,
     max_value_len: usize,
@@ -68,7 +74,7 @@ fn read_within(
 ) -> Result<Option<Reply>, Fault> {
     let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
     let context = Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len };
-    let (outcome, _) = evaluate_claiming(command, &watched, context, budget, trees)?;
+    let (outcome, _) = evaluate_claiming(plan, &watched, context, budget, trees)?;
     assert!(outcome.effects.is_empty(), "a local read must not write");
     Ok((!watched.has_doubt.get()).then_some(outcome.reply))
 }

@@ -1,0 +1,284 @@
+//! A plan: a command together with all that is known about it before it is evaluated.
+//!
+//! ```text
+//! parse or decode --> Plan --> permissions, slots, admission, batch header, parallelizer, locks
+//! ```
+//!
+//! A replica describes a command once, when it builds the plan. Every later stage reads the plan. A command that is
+//! replaced by another, such as a pop with redelivery, gets a new one.
+
+use super::action::{Action, Command, Transaction};
+use super::description::{Access, CostModel, Description, Footprint, Keys, Usage, WriteKind};
+use super::family::database::DatabaseCommand;
+use super::family::keyspace::KeyspaceCommand;
+use super::family::string::StringCommand;
+use super::reply::CommandError;
+use super::sizes::MAX_KEYS_PER_COMMAND;
+use crate::key::{Key, KeyHash, Space};
+use crate::version::Since;
+use smallvec::SmallVec;
+use std::num::NonZeroU32;
+
+/// The bytes that each part and each key add to a [size](Plan::size). A key's digest takes up to 6. The rest keeps a
+/// batch of tiny commands from growing too much when it is decoded.
+const PART_OVERHEAD: usize = 16;
+const KEY_OVERHEAD: usize = 10;
+
+/// A command with its keys, their hashes, its usage, its size and its cost model. Moving it moves one pointer.
+#[derive(Debug, Clone)]
+pub struct Plan(Box<Planned>);
+
+#[derive(Debug, Clone)]
+struct Planned {
+    command: Command,
+    encoded_len: usize,
+    /// One for each of the command's [parts](Command::parts).
+    parts: SmallVec<[Part; 1]>,
+    /// The keys of each part in turn, and then those of the preconditions.
+    keys: SmallVec<[KeyEntry; 1]>,
+    /// Their names, one after the other. A copy is cheaper than a shared reference count.
+    names: SmallVec<[u8; 48]>,
+}
+
+/// What the description of one part says, apart from the names of its keys.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Part {
+    pub(super) cost: CostModel,
+    pub(super) key_count: usize,
+    /// What it does with its keys, or with its sources if its last key is a destination.
+    pub(super) usage: Usage,
+    pub(super) has_destination: bool,
+    /// The usage that decides how it changes the state.
+    pub(super) effect: Usage,
+    /// Its kind of write, apart from what it consumes.
+    pub(super) kind: WriteKind,
+    /// Whether it takes or removes elements of a collection, or delivers the entries of a stream.
+    pub(super) consumes: bool,
+    footprint: Footprint,
+    since: Since,
+    sets_expiry: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct KeyEntry {
+    hash: KeyHash,
+    name_len: u32,
+    space: Space,
+    usage: Usage,
+}
+
+/// A key that a command names.
+#[derive(Debug, Clone, Copy)]
+pub struct PlannedKey<'a> {
+    /// The key.
+    pub key: Key<'a>,
+    /// Its hash under the cluster's seed.
+    pub hash: KeyHash,
+    /// What the command may do with it.
+    pub usage: Usage,
+}
+
+impl Part {
+    #[inline]
+    fn new(action: &Action, description: &Description<'_>, key_count: usize, footprint: Footprint) -> Part {
+        let Description { since, keys, usage, sets_expiry, cost } = *description;
+        let effect = description.effect();
+        let kind = match action {
+            Action::Database(DatabaseCommand::FlushAll) => WriteKind::LogOnly,
+            Action::Keyspace(KeyspaceCommand::SetExpiry { .. })
+            | Action::String(StringCommand::ReadAndExpire { .. }) => WriteKind::Consume,
+            _ if effect.may_grow() => WriteKind::Add,
+            _ => WriteKind::Remove,
+        };
+        let consumes = match action {
+            Action::List(_) | Action::Set(_) | Action::SortedSet(_) | Action::Hash(_) => {
+                matches!(usage, Usage::Take | Usage::Delete)
+            }
+            Action::Stream(_) => matches!(usage, Usage::Take | Usage::Delete | Usage::Update),
+            _ => false,
+        };
+        let has_destination =
+            matches!(keys, Keys::Transfer { .. } | Keys::Indirect { destination: Some(_), .. } | Keys::Delivery { .. });
+        Part { cost, key_count, usage, has_destination, effect, kind, consumes, footprint, since, sets_expiry }
+    }
+}
+
+impl Plan {
+    /// The bytes of memory that the plan of a short command takes besides the command. A quarter is added for the
+    /// allocator.
+    pub const OVERHEAD: usize = size_of::<Planned>() * 5 / 4 - size_of::<Command>();
+
+    /// Plans a command for a cluster that hashes keys with `seed`. See also [`Store::plan`].
+    ///
+    /// [`Store::plan`]: crate::engine::Store::plan
+    #[inline]
+    pub fn new(command: Command, seed: u64) -> Plan {
+        let encoded_len = command.encoded_len();
+        Plan::of_encoded(command, encoded_len, seed)
+    }
+
+    /// Like [`Plan::new`], for a command that was decoded from `encoded_len` bytes.
+    #[inline]
+    pub fn of_encoded(command: Command, encoded_len: usize, seed: u64) -> Plan {
+        let mut plan = Plan::without_parts(command, encoded_len);
+        plan.describe_parts(seed);
+        plan
+    }
+
+    /// Plans the transaction that `make` builds from the commands of these plans, without describing them again.
+    pub fn of_transaction(plans: Vec<Plan>, seed: u64, make: impl FnOnce(Vec<Command>) -> Transaction) -> Plan {
+        let (mut parts, mut keys, mut names) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
+        let commands = plans.into_iter().map(|Plan(plan)| {
+            assert!(!plan.command.is_transaction(), "transactions cannot be nested");
+            parts.extend_from_slice(&plan.parts);
+            keys.extend_from_slice(&plan.keys);
+            names.extend_from_slice(&plan.names);
+            plan.command
+        });
+        let command = Command::from(make(commands.collect()));
+        let mut plan = Plan(Box::new(Planned { encoded_len: command.encoded_len(), command, parts, keys, names }));
+        plan.add_preconditions(seed);
+        plan
+    }
+
+    #[inline]
+    fn without_parts(command: Command, encoded_len: usize) -> Plan {
+        let (parts, keys, names) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
+        Plan(Box::new(Planned { command, encoded_len, parts, keys, names }))
+    }
+
+    fn describe_parts(&mut self, seed: u64) {
+        let Planned { command, parts, keys, names, .. } = &mut *self.0;
+        for part in command.parts() {
+            let (description, earlier_keys) = (part.action.describe(), keys.len());
+            let footprint = description.named_keys(part.database, |key, usage| add_key(keys, names, key, usage, seed));
+            parts.push(Part::new(&part.action, &description, keys.len() - earlier_keys, footprint));
+        }
+        self.add_preconditions(seed);
+    }
+
+    #[inline]
+    fn add_preconditions(&mut self, seed: u64) {
+        let Planned { command, keys, names, .. } = &mut *self.0;
+        command.preconditions().iter().for_each(|it| add_key(keys, names, it.key.as_key(), Usage::Inspect, seed));
+    }
+
+    /// Returns the command.
+    #[inline]
+    pub fn command(&self) -> &Command {
+        &self.0.command
+    }
+
+    /// Returns the command, and drops the rest.
+    pub fn into_command(self) -> Command {
+        self.0.command
+    }
+
+    /// Sets [`Command::max_written`].
+    #[inline]
+    pub fn limit_written(&mut self, max_bytes: u64) {
+        // No command can write 4 GiB.
+        self.0.command.max_written = u32::try_from(max_bytes).ok().and_then(NonZeroU32::new);
+    }
+
+    #[inline]
+    pub(super) fn parts(&self) -> &[Part] {
+        &self.0.parts
+    }
+
+    /// Returns every key that the command names, as often as it names it.
+    #[inline]
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = PlannedKey<'_>> {
+        let mut names = &self.0.names[..];
+        self.0.keys.iter().map(move |&KeyEntry { hash, name_len, space, usage }| {
+            let (name, rest) = names.split_at(name_len as usize);
+            names = rest;
+            PlannedKey { key: Key::new(space, name), hash, usage }
+        })
+    }
+
+    /// Returns the hash of each of those keys, and the access to it.
+    #[inline]
+    pub fn hashes(&self) -> impl ExactSizeIterator<Item = (KeyHash, Access)> {
+        self.0.keys.iter().map(|entry| (entry.hash, entry.usage.access()))
+    }
+
+    /// Returns the number of those keys.
+    #[inline]
+    pub fn key_count(&self) -> usize {
+        self.0.keys.len()
+    }
+
+    /// Checks that the command names at most [`MAX_KEYS_PER_COMMAND`] keys.
+    ///
+    /// # Errors
+    /// It names more.
+    #[inline]
+    pub fn check_key_count(&self) -> Result<(), CommandError> {
+        let max = MAX_KEYS_PER_COMMAND;
+        if self.key_count() > max { Err(CommandError::TooManyKeys { max }) } else { Ok(()) }
+    }
+
+    /// Returns whether the command touches only the keys that it names.
+    #[inline]
+    pub fn footprint(&self) -> Footprint {
+        self.parts().iter().map(|part| part.footprint).fold(Footprint::Keys, Ord::max)
+    }
+
+    /// Returns whether the command cannot change the state.
+    #[inline]
+    pub fn is_read_only(&self) -> bool {
+        self.parts().iter().all(|part| part.effect.access() == Access::Read)
+    }
+
+    /// Returns whether this is a blind write: neither its effect nor its reply depends on the state. It can execute
+    /// without knowing the current versions of its keys.
+    #[inline]
+    pub fn is_blind(&self) -> bool {
+        self.parts().iter().all(|part| part.effect == Usage::Overwrite) && self.command().is_unconditional()
+    }
+
+    /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.
+    #[inline]
+    pub fn sets_expiry(&self) -> bool {
+        self.parts().iter().any(|part| part.sets_expiry)
+    }
+
+    /// Returns the first cluster version that can execute the command.
+    #[inline]
+    pub fn since(&self) -> Since {
+        self.parts().iter().map(|part| part.since).fold(Since::Always, Ord::max)
+    }
+
+    /// Returns what the command does to the amount of data.
+    #[inline]
+    pub fn write_kind(&self) -> WriteKind {
+        let kind = self.parts().iter().map(|part| part.kind).fold(WriteKind::LogOnly, Ord::max);
+        kind.with_consumer(self.parts().iter().any(|part| part.consumes))
+    }
+
+    /// Returns the bytes of the command's encoding, without any limit that was set later.
+    #[inline]
+    pub fn encoded_len(&self) -> usize {
+        self.0.encoded_len
+    }
+
+    /// Returns an upper bound on the command's bytes in the WAL, including its key digests.
+    #[inline]
+    pub fn size(&self) -> usize {
+        self.encoded_len() + PART_OVERHEAD * self.parts().len().max(1) + KEY_OVERHEAD * self.key_count()
+    }
+
+    /// Estimates the bytes of memory that the plan and its command take.
+    pub fn memory(&self) -> usize {
+        let in_transaction = if self.command().is_transaction() { self.parts().len() } else { 0 };
+        self.size() + size_of::<Planned>() + in_transaction * size_of::<(Command, Part)>()
+    }
+}
+
+#[inline]
+fn add_key(keys: &mut SmallVec<[KeyEntry; 1]>, names: &mut SmallVec<[u8; 48]>, key: Key<'_>, usage: Usage, seed: u64) {
+    let name_len = u32::try_from(key.name.len()).expect("a request has less than 4 GiB");
+    keys.push(KeyEntry { hash: KeyHash::of(key, seed), name_len, space: key.space, usage });
+    names.extend_from_slice(key.name);
+}

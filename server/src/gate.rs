@@ -1,0 +1,106 @@
+//! The gate: every check that a request passes, in order. Commands, statements, transactions and the commands of
+//! scripts all come through here. A check lets the request go on, makes it [wait](Wait), or [refuses](Rejection) it.
+//!
+//! | Step | When | Who |
+//! | --- | --- | --- |
+//! | [`Caller::check_request`] | Once, when the request arrives, even if `MULTI` then queues it | Connections and scripts |
+//! | [`Caller::check_statements`] | After that, for the statements in a `STATEMENT` request | Connections |
+//! | [`check_command`] | When its command is about to start, and again after each wait | Connections and scripts |
+//! | [`Sender::check_start`] | The same; it includes the previous step | Connections |
+//! | [`check_call`] | Instead of the last two steps, when a script goes to the leader | Connections |
+//!
+//! A script's writes are admitted together, by their exact size, once the leader has run it. The lists of checks
+//! follow. The checks themselves are in [`access`] and [`resources`].
+
+mod access;
+mod resources;
+mod verdict;
+
+pub(crate) use access::{Caller, Origin, Placement, check_permissions};
+pub(crate) use resources::{Admitted, Queue, Sender, can_call, check_quorum};
+pub(crate) use verdict::{Rejection, Stop, Wait};
+
+use crate::activity::clients::Client;
+use crate::context::ServerContext;
+use crate::discovery::slot_check::Slots;
+use crate::redis::{CommandSpec, Request, RequestError, Shape};
+use skink_engine::command::{Plan, WriteKind};
+use skink_replication::batch::admission::SmallWrite;
+
+/// A request that has been parsed and planned.
+pub(crate) struct Arrival {
+    pub(crate) spec: &'static CommandSpec,
+    /// An error in the arguments is reported only after the checks.
+    pub(crate) request: Result<Request<Plan>, RequestError>,
+    /// The bytes of its longest argument.
+    pub(crate) longest_argument: usize,
+    /// The slots of the arguments that its row lists as keys, if the server checks slots.
+    pub(crate) listed_slots: Slots,
+}
+
+/// How a command that has passed the gate executes.
+pub(crate) enum Route {
+    /// It only reads.
+    Read,
+    /// It goes to the log, on the credit of its batch.
+    SmallWrite(SmallWrite),
+    /// It goes to the log, with a reservation of its own.
+    Write(Box<Admitted>),
+    /// It may exceed a limit, the disk or the memory, so the leader evaluates it before it is ordered.
+    Call,
+}
+
+impl Caller<'_> {
+    /// Checks that the caller may send a request to this server.
+    #[inline]
+    pub(crate) fn check_request(&self, arrival: &mut Arrival) -> Result<Placement, Rejection> {
+        self.check_login(arrival.spec)?;
+        self.check_database(arrival)?;
+        self.check_subscriptions(arrival.spec)?;
+        check_permissions(self.user, arrival.spec, &arrival.request).map_err(Rejection::Denied)?;
+        self.check_script_rules(arrival)?;
+        let placement = self.check_slots(arrival)?;
+        self.check_monitor(arrival)?;
+        self.check_value_length(arrival)?;
+        Ok(placement)
+    }
+}
+
+/// Checks that the cluster can execute a command now. Returns the units of work that this took.
+#[inline]
+pub(crate) fn check_command(server: &ServerContext, plan: &Plan, shape: &mut Shape) -> Result<u64, Rejection> {
+    resources::check_version(server, plan)?;
+    resources::check_range_count(plan)?;
+    resources::check_clock(server, plan)?;
+    resources::count_receivers(server, plan, shape)
+}
+
+/// Checks that a script call may go to the leader. Even one that only reads takes space in the WAL.
+pub(crate) fn check_call(server: &ServerContext, client: &Client) -> Result<(), Rejection> {
+    check_quorum(server, client, false)?;
+    server.replica.admit(WriteKind::LogOnly).map_err(Rejection::NotAdmitted)
+}
+
+impl Sender<'_> {
+    /// Checks that a connection's command may start now, and gives a write the disk space and memory that it needs.
+    #[inline]
+    pub(crate) fn check_start(&mut self, plan: &Plan, shape: &mut Shape) -> Result<Route, Stop> {
+        check_quorum(self.server, self.client, self.may_read_stale && plan.is_read_only())?;
+        self.work = check_command(self.server, plan, shape)?;
+        if plan.is_read_only() {
+            return Ok(Route::Read);
+        }
+        self.wait_for_earlier_reads()?;
+        self.wait_for_long_script()?;
+        self.wait_for_shutdown()?;
+        self.wait_for_message_routing(plan)?;
+        self.wait_for_ordered_time(plan)?;
+        if let Some(write) = self.admit_small_write(plan) {
+            return Ok(Route::SmallWrite(write));
+        }
+        let Some((cost, reservation)) = self.reserve_disk_and_memory(plan, shape)? else { return Ok(Route::Call) };
+        self.claim_local_memory(plan, &cost)?;
+        let permit = self.wait_for_throttle(plan, &cost)?;
+        Ok(Route::Write(Box::new(Admitted { cost, reservation, permit })))
+    }
+}

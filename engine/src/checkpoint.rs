@@ -54,7 +54,7 @@ pub struct Checkpoints {
     retention: Mutex<Retention>,
     /// The last checkpoint's instance, readable without the retention lock.
     last_checkpoint: AtomicU64,
-    /// [`Store::written_bytes`] at the end of the last checkpoint.
+    /// [`Store::written_bytes`] at the cut of the last checkpoint.
     written_at_checkpoint: AtomicU64,
     /// See [`Checkpoints::is_damaged`].
     is_damaged: AtomicBool,
@@ -325,7 +325,7 @@ impl Checkpoints {
 
     /// Returns whether another checkpoint is likely to free space. Old WAL files may be needed for a replay.
     pub(crate) fn can_free_space(&self) -> bool {
-        let has_news = self.space.has_written_since(self.written_at_checkpoint.load(Ordering::Relaxed));
+        let has_news = self.store.written_bytes() > self.written_at_checkpoint.load(Ordering::Relaxed);
         self.replaced_bytes() > 0 || has_news && self.data.log_files.has_old()
     }
 

@@ -48,6 +48,8 @@ pub struct Cut {
     pub is_shared: bool,
     /// The number of files ever queued as garbage when the cut was taken.
     replaced: u64,
+    /// The store's count of written bytes when the cut was taken.
+    written: u64,
 }
 
 impl Cut {
@@ -133,8 +135,8 @@ impl Checkpoints {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
         self.store.write_back_for_cut()?;
         let (segments, replaced) = self.store.generations().cut(instance);
-        let settings = self.store.settings();
-        Ok(Cut { instance, time_ms, settings, log_position, proxies, ordering, segments, is_shared: false, replaced })
+        let (settings, written, is_shared) = (self.store.settings(), self.store.written_bytes(), false);
+        Ok(Cut { instance, time_ms, settings, log_position, proxies, ordering, segments, is_shared, replaced, written })
     }
 
     /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.
@@ -195,7 +197,7 @@ impl Checkpoints {
         self.last_checkpoint.store(cut.instance.get(), Ordering::Release);
         drop(retention);
         self.apply_retention(cut.replaced, &mut || turns.end_step())?;
-        self.written_at_checkpoint.store(self.store.written_bytes(), Ordering::Relaxed);
+        self.written_at_checkpoint.store(cut.written, Ordering::Relaxed);
         Ok(CheckpointInfo::new(&manifest, new_bytes, self.data.now().saturating_sub(started)))
     }
 

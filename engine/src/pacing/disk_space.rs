@@ -196,7 +196,7 @@ impl DiskSpace {
     }
 
     /// Returns whether enough has been written since [`Store::written_bytes`] was `then` to try reclaiming again.
-    pub(crate) fn has_written_since(&self, then: u64) -> bool {
+    fn has_written_since(&self, then: u64) -> bool {
         self.store.written_bytes() > then + self.reserve / 16
     }
 

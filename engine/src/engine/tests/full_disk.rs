@@ -7,6 +7,7 @@ use crate::engine::{Engine, EngineOptions, OrphanCursor};
 use crate::env::sim::{Faults, SimDisk, environment};
 use crate::env::{Disk, Open};
 use crate::position::{Instance, LogPosition};
+use crate::wal::FrameKind;
 use std::path::Path;
 
 fn open(segments: u16) -> (Engine, SimDisk) {
@@ -121,6 +122,26 @@ fn failed_compaction_leaves_segment_unchanged() {
     while engine.maintenance().maintain(&|_| ()).unwrap() {}
     assert_eq!(engine.store().segment_cuts()[0].totals, before[0].totals);
     assert_eq!(get(&engine, "k69"), Some(vec![23; 99_279]));
+}
+
+/// A replica that catches up executes WAL entries which its last checkpoint had to keep.
+#[test]
+fn write_after_the_cut_lets_the_next_checkpoint_free_wal_files() {
+    let (environment, ..) = environment(1, 64 << 20);
+    let (engine, mut opened) = Engine::open(environment, Path::new("/data"), super::options()).unwrap();
+    let start = opened.writer.end();
+    for _ in 0..3 {
+        opened.writer.append(FrameKind::Payload, &[&[1; 500_000]]).unwrap();
+        opened.writer.flush().unwrap();
+    }
+    let cut = |number| engine.checkpoints().cut(Instance::new(number).unwrap(), 0, start, Vec::new(), Vec::new());
+    put(&engine, 1, "before", "value");
+    let first = cut(1).unwrap();
+    put(&engine, 2, "meanwhile", "value");
+    engine.checkpoint(&first, false).unwrap();
+    assert!(engine.checkpoints().can_free_space());
+    engine.checkpoint(&cut(2).unwrap(), false).unwrap();
+    assert!(!engine.checkpoints().can_free_space());
 }
 
 #[test]

@@ -21,6 +21,8 @@ fn restart_cold(cluster: &mut Cluster, groups: &[Cgroup]) {
         cluster.server_mut(replica).stop();
     }
     cluster.restart_all();
+    // A follower takes over from a leader that has not been up to date since its election.
+    REPLICAS.into_iter().for_each(|replica| assert_eq!(cluster.wire(replica).insist_on("SET other v"), "+OK\\r\\n"));
     for (replica, group) in REPLICAS.into_iter().zip(groups) {
         cluster.wait_for_info(replica, "replica_state", |state| state == "serving");
         for entry in std::fs::read_dir(cluster.server(replica).data().join("segments")).unwrap() {

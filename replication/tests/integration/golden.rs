@@ -56,7 +56,7 @@ fn plain_payload_is_written_and_read_unchanged() {
 
 #[test]
 fn compressed_payload_written_earlier_still_decodes() {
-    let many = vec![Command::from(StringCommand::Append { key: "key".into(), bytes: vec![b'x'; 100].into() }); 40];
+    let many = vec![Command::from(StringCommand::Append { key: "key".into(), bytes: vec![b'x'; 100].into() }); 700];
     let (_, payload) = encode(&many);
     assert_eq!(payload[0] % 2, 1);
     assert_eq!(decode(&fixture("payload-zstd.bin", &payload).into()).unwrap(), many);

@@ -91,9 +91,10 @@ fn full_disk_is_flushed_although_the_tombstones_exceed_its_reserve() {
     let disk = SmallDisk::mount(48);
     let server = Server::on(&disk.path("data"), &["--segments", "16", "--log-file-mb", "2", "--max-value-mb", "1"]);
     let (mut wire, padding) = (connect(&server), "k".repeat(1000));
+    // These writes are long enough to be compressed. Otherwise the WAL would fill the disk, and a checkpoint free it.
     let parts =
-        (0..1000).find(|part| set_many(&mut wire, &padding, part * 50..(part + 1) * 50).starts_with("-DISKFULL"));
-    assert!(parts > Some(200), "{parts:?}");
+        (0..500).find(|part| set_many(&mut wire, &padding, part * 100..(part + 1) * 100).starts_with("-DISKFULL"));
+    assert!(parts > Some(100), "{parts:?}");
     wire.exchange("FLUSHDB; DBSIZE; SELECT 0; GET other", "+OK; :0; +OK; v");
     assert_in_steps(&mut wire);
 }

@@ -15,11 +15,11 @@
 //! | [`family`] | The data types: what each command is and does |
 //! | `action` | [`Command`], which passes each command to its family |
 //! | `plan`, `cost` | A [`Plan`]: a command with its description, worked out once. Its [`Cost`]. |
-//! | `execution` | The entry points: one command, a transaction, a run, a draft, a local read |
+//! | `execution` | The entry points: one command, a transaction, a draft, a local read |
 //!
 //! Evaluation reads no clock, uses no randomness and does not depend on hash map order, so replicas that execute the
-//! same commands in the same order reach the same state (invariant E2). All effects are known before the first is
-//! applied, which makes each command atomic.
+//! same commands in the same order reach the same state (invariant E2). Nothing takes effect before the evaluation
+//! has succeeded, which makes each command atomic.
 //!
 //! Payloads hold the postcard encoding of these types, so variants and fields are part of the format
 //! (`docs/reference/formats.md`). Never add a field. Add a variant at the end, and describe it with a
@@ -51,17 +51,16 @@ pub use cost::{Cost, Demand, Excess, Growth, KeyGrowth, Size, Sizes};
 pub use description::counts as description_counts;
 pub use description::{Access, Description, Footprint, Keys, Usage, WriteKind};
 pub use encoding::shared::{bytes as shared_bytes, share};
-pub(crate) use evaluation::tree::{CheckError, OpenTrees, ResidentTrees, check_collection};
-pub use evaluation::tree::{Head, NodeId, OrphanPart, TreeId, max_record_value_len};
+pub(crate) use evaluation::tree::{CheckError, DirtyRecord, LoanState, PrivateTrees, Tree, check_collection};
+pub use evaluation::tree::{Head, Loan, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use evaluation::view::{Stored, View, Walk};
 pub use evaluation::{Context, Effect, Effects, Outcome};
 pub use execution::evaluate;
 pub use execution::local_read::ReadTime;
-pub(crate) use execution::local_read::{read_large, read_local};
+pub(crate) use execution::local_read::{read_in_place, read_large, read_local};
 pub use execution::pending::PendingWrite;
-pub(crate) use execution::run::{Added, Run, RunOutput};
 pub(crate) use execution::stepwise::Stepwise;
-pub(crate) use execution::{evaluate_locally, evaluate_with_work};
+pub(crate) use execution::{evaluate_in_place, evaluate_locally, evaluate_with_work};
 pub use family::bitmap::BitmapCommand;
 pub use family::database::{DatabaseCommand, Flush};
 pub use family::delivery::DeliveryCommand;

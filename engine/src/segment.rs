@@ -13,7 +13,6 @@
 mod backup_backed;
 mod check;
 mod compaction;
-pub(crate) mod deferred;
 mod delta;
 mod expiry_map;
 mod file;
@@ -38,7 +37,7 @@ mod tests;
 /// Returns a version's contribution to its segment's digest.
 #[cfg(test)]
 pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64) -> u64 {
-    record::RecordHead::new(key, content).content_digest(key_hash)
+    RecordHead::new(key, content).content_digest(key_hash)
 }
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
@@ -59,13 +58,14 @@ pub(crate) use salvage::{Remains, SegmentSalvage, Subject};
 pub use salvage::{Unnamed, Verdict};
 pub use totals::{SpaceCount, SpaceCounts, Totals};
 
-use crate::command::{Access, Stored};
+use crate::command::Access;
 use crate::env::map::Needed;
 use crate::error::Fault;
 use crate::key::{FileId, Generation, Key, KeyHash, SegmentId, Space, record_len};
 use crate::position::Revision;
-use deferred::Deferred;
+use installed::Absent;
 use parking_lot::{Mutex, MutexGuard};
+use record::RecordHead;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -108,8 +108,6 @@ impl fmt::Display for SegmentCut {
 /// State protected by the segment lock.
 struct State {
     phase: Phase,
-    /// Versions that are newer than those in the file. There are none while the segment is waiting.
-    deferred: Deferred,
     /// Earlier generations that a pinned cut still reads.
     retired: Vec<Installed>,
 }
@@ -148,7 +146,8 @@ pub(crate) struct Segment {
     /// Bytes of the current generation below this offset belong to a cut and never change (S1).
     frozen: AtomicU64,
     unwritten: AtomicU64,
-    deferred_len: AtomicU64,
+    /// See [`Segment::held`]. It changes only under the lock.
+    held: AtomicU64,
     /// See [`Segment::written`].
     written: AtomicU64,
     /// Number of times range reads have skipped a tombstone of the current generation.
@@ -177,13 +176,13 @@ impl Segment {
             trees: AtomicU32::default(),
             frozen: AtomicU64::new(cut.length),
             unwritten: AtomicU64::default(),
-            deferred_len: AtomicU64::default(),
+            held: AtomicU64::default(),
             written: AtomicU64::default(),
             tombstones_passed: AtomicU64::default(),
             is_installed: AtomicBool::default(),
             installation_us: AtomicU64::default(),
             is_held_up: AtomicBool::default(),
-            state: Mutex::new(State { phase: Phase::Waiting(cut), deferred: Deferred::default(), retired: Vec::new() }),
+            state: Mutex::new(State { phase: Phase::Waiting(cut), retired: Vec::new() }),
         };
         segment.publish(&cut);
         segment
@@ -299,13 +298,14 @@ impl Segment {
         self.unwritten.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of the [deferred] versions. If it is 0, the other counters include every write.
-    pub fn deferred_len(&self) -> u64 {
-        self.deferred_len.load(Ordering::Acquire)
+    /// Returns the bytes beyond the end of the file that are held for the records of dirty trees (W2).
+    #[inline]
+    pub fn held(&self) -> u64 {
+        self.held.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of records written since startup, by appending or in place. A deferred version counts at once,
-    /// and a successor that replaces it in memory counts only what it adds. Compaction does not count.
+    /// Returns the bytes of records written since startup, by appending or in place. Compaction and the write-back of
+    /// trees do not count.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
@@ -436,8 +436,7 @@ impl Held<'_> {
     /// otherwise it is returned, and the caller should drop it with no lock held.
     pub fn wait_at(&mut self, cut: SegmentCut, keep_old: bool) -> Option<Box<Installed>> {
         let old = std::mem::replace(&mut self.state.phase, Phase::Waiting(cut));
-        self.state.deferred = Deferred::default();
-        self.segment.deferred_len.store(0, Ordering::Release);
+        self.segment.held.store(0, Ordering::Relaxed);
         self.segment.is_installed.store(false, Ordering::Release);
         self.segment.tombstones_passed.store(0, Ordering::Relaxed);
         self.segment.unwritten.store(0, Ordering::Relaxed);
@@ -493,30 +492,18 @@ impl SegmentGuard<'_> {
         }
     }
 
-    /// Returns a key's current version.
-    #[inline]
-    pub fn stored(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        match self.deferred(hash, key) {
-            None => self.installed().stored(hash, key),
-            deferred => Ok(deferred),
-        }
-    }
-
-    /// Returns the revision of a key's newest version, which may be a tombstone.
+    /// Returns the revision of a key's newest record, which may be a tombstone.
     pub fn revision(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Revision>, Fault> {
-        match self.deferred(hash, key) {
-            Some(deferred) => Ok(Some(deferred.revision)),
-            None => Ok(self.installed().newest(hash, key)?.map(|record| record.head.revision)),
-        }
+        Ok(self.installed().newest(hash, key)?.map(|record| record.head.revision))
     }
 
-    /// Reserves `len` bytes for records, in addition to those for the deferred versions (S4, W2).
+    /// Reserves `len` bytes for the next records, in addition to the space that is held (S4, W2).
     ///
     /// # Errors
     /// The disk is full; the segment is then unchanged.
     #[inline]
     pub fn reserve(&mut self, len: u64) -> Result<(), Fault> {
-        let len = len + self.state.deferred.len();
+        let len = len + self.segment.held();
         let Phase::Installed(installed) = &mut self.state.phase else {
             unreachable!("a guard is of an installed segment")
         };
@@ -525,19 +512,57 @@ impl SegmentGuard<'_> {
         installed.reserve(len)
     }
 
-    /// Writes a version into space that was [reserved](SegmentGuard::reserve) earlier.
+    /// Holds `len` bytes until they are [written](SegmentGuard::write_held) or [released](SegmentGuard::release).
+    ///
+    /// # Errors
+    /// The disk is full; the segment is then unchanged.
+    pub fn hold(&mut self, len: u64) -> Result<(), Fault> {
+        self.reserve(len)?;
+        self.segment.held.store(self.segment.held() + len, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Gives up `len` bytes that were held.
+    pub fn release(&mut self, len: u64) {
+        let held = self.segment.held().checked_sub(len).expect("W2: the space is held");
+        self.segment.held.store(held, Ordering::Relaxed);
+    }
+
+    /// Writes a version into space that was [reserved](SegmentGuard::reserve) earlier. Deleting a key that has no
+    /// version writes nothing.
     ///
     /// # Errors
     /// The replaced version is corrupt.
     #[inline]
     pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>) -> Result<(), Fault> {
-        let (frozen, len) = (self.frozen(), record_len(key.name.len(), content.value.map_or(0, <[u8]>::len)));
-        self.count_written(len);
-        let (segment, installed) = (self.segment, self.installed_mut());
-        installed.append(hash, key, content, frozen)?;
+        let len = record_len(key.name.len(), content.value.map_or(0, <[u8]>::len));
+        // The lock excludes other writers, so this needs no atomic addition.
+        self.segment.written.store(self.segment.written() + len, Ordering::Relaxed);
+        self.write(hash, key, content, Absent::Skip)
+    }
+
+    /// Writes a record of a dirty tree, for which `held` bytes were held. A tombstone is written even if the key has no
+    /// record here, because a hand-off must tell other replicas to delete theirs.
+    ///
+    /// # Errors
+    /// The replaced version is corrupt. The space then stays held.
+    pub fn write_held(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, held: u64) -> Result<(), Fault> {
+        self.write(hash, key, content, Absent::Bury).map(|()| self.release(held))
+    }
+
+    #[inline]
+    fn write(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, absent: Absent) -> Result<(), Fault> {
+        let (frozen, segment, installed) = (self.frozen(), self.segment, self.installed_mut());
+        installed.write(hash, key, RecordHead::new(key, content), content.value.unwrap_or_default(), frozen, absent)?;
         segment.spaces[key.space.index()].store(installed.count(key.space).to_bits(), Ordering::Release);
-        self.state.deferred.remove(hash, key);
         Ok(())
+    }
+
+    /// Returns what writing a version would add to the segment's digest, modulo 2^64 (S3).
+    pub fn digest_change(&self, hash: KeyHash, key: Key<'_>, content: &Content<'_>) -> Result<u64, Fault> {
+        let digest_of = |head: &RecordHead| if head.kind == Kind::Put { head.content_digest(hash.get()) } else { 0 };
+        let old = self.installed().newest(hash, key)?.map_or(0, |record| digest_of(&record.head));
+        Ok(digest_of(&RecordHead::new(key, content)).wrapping_sub(old))
     }
 
     /// Returns the file length at the latest cut, including pinned cuts. No cut extends beyond it.
@@ -584,8 +609,6 @@ impl Drop for SegmentGuard<'_> {
                 &installed.totals,
             );
             self.segment.unwritten.store(installed.length() - installed.given(), Ordering::Relaxed);
-            // This comes last, because a cut that finds it 0 reads the other counters without the lock.
-            self.segment.deferred_len.store(self.state.deferred.len(), Ordering::Release);
         }
     }
 }

@@ -8,13 +8,16 @@ mod deliveries;
 mod execute;
 mod generations;
 mod handoff;
+mod in_place;
 mod layout;
+mod locking;
 mod long_nodes;
 mod orphans;
 mod outbox;
 mod pins;
 mod prefetch;
 mod range;
+mod resident;
 mod snapshot;
 mod view;
 mod write_back;
@@ -29,9 +32,7 @@ pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
-use crate::command::{
-    AtomicSettings, CommandError, EvaluationSettings, EventClass, ResidentTrees, Settings, ShardState,
-};
+use crate::command::{AtomicSettings, CommandError, EvaluationSettings, EventClass, Settings, ShardState};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::env::memory::MemoryBudget;
@@ -45,12 +46,13 @@ use long_nodes::LongNodes;
 use outbox::Outbox;
 use parking_lot::Mutex;
 use pins::Pins;
+use resident::ResidentTrees;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use write_back::DeferralLimit;
+use write_back::WriteBack;
 
 /// The most expired keys that wait for a prompt sweep. Further ones are left to the regular one. The limit halves for
 /// every 4 KiB of a key, which bounds their memory.
@@ -61,8 +63,8 @@ pub struct Store {
     data: Arc<OpenDirectory>,
     place: Place,
     segments: Vec<Segment>,
-    deferral_limit: DeferralLimit,
     resident_trees: ResidentTrees,
+    write_back: WriteBack,
     layout: Layout,
     pins: Pins,
     long_nodes: LongNodes,
@@ -99,7 +101,7 @@ impl Store {
         let (cuts, settings) = (manifest.segments.iter().enumerate(), manifest.settings);
         Store {
             data,
-            deferral_limit: DeferralLimit::new(manifest.segments.len()),
+            write_back: WriteBack::new(MemoryBudget::of_process()),
             resident_trees: ResidentTrees::new(place.seed, MemoryBudget::of_process()),
             place,
             segments: cuts.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
@@ -231,7 +233,7 @@ impl Store {
 
     /// Returns the receiving side of a hand-off.
     pub fn handoff_receiver(&self) -> HandoffReceiver<'_> {
-        HandoffReceiver { place: &self.place, segments: &self.segments }
+        HandoffReceiver { store: self }
     }
 
     /// Returns the tombstone horizon of the whole engine: the instance of the startup checkpoint, or of the last event
@@ -243,7 +245,6 @@ impl Store {
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
     pub fn note_state_replaced(&self, instance: Instance) {
         self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
-        self.resident_trees.clear();
         self.changes.record_all();
     }
 
@@ -343,14 +344,18 @@ impl Store {
     }
 
     /// Returns an estimate of the bytes of memory that the decoded collections take.
-    #[cfg(test)]
-    pub(crate) fn resident_bytes(&self) -> u64 {
+    pub fn resident_bytes(&self) -> u64 {
         self.resident_trees.memory() as u64
     }
 
-    /// Returns the current generation, length and totals of each segment's file, without its deferred versions.
+    /// Returns the current generation, length and totals of each segment's file, without the changes of dirty trees.
     pub fn segment_cuts(&self) -> Vec<SegmentCut> {
         self.segments.iter().map(Segment::cut).collect()
+    }
+
+    /// Returns for each segment the bytes that the dirty trees have yet to write to it. Their disk space is held.
+    pub fn held_bytes(&self) -> impl Iterator<Item = u64> {
+        self.segments.iter().map(Segment::held)
     }
 
     /// Returns the number of dirty segment bytes. The WAL makes their contents recoverable.
@@ -358,9 +363,10 @@ impl Store {
         self.segments.iter().map(Segment::unwritten).sum()
     }
 
-    /// Returns the bytes of records that commands and hand-offs have written since startup, uncompressed.
+    /// Returns the bytes of records that commands and hand-offs have written since startup, uncompressed. A dirty
+    /// record counts at once, and its later changes count only what they add.
     pub fn written_bytes(&self) -> u64 {
-        self.segments.iter().map(Segment::written).sum()
+        self.segments.iter().map(Segment::written).sum::<u64>() + self.write_back.dirtied()
     }
 
     /// Returns the total length of the current segment files, in bytes.
@@ -412,6 +418,8 @@ impl Store {
         if self.pins.is_any() {
             self.install_for_pins();
         }
+        let mut stripes = self.resident_trees.lock_all();
+        let old_trees: Vec<_> = stripes.iter_mut().map(|stripe| stripe.remove_all(|_| true)).collect();
         let mut held: Vec<_> = self.segments.iter().map(Segment::hold).collect();
         let no_cut = self.layout.lock();
         let mut old_generations = Vec::with_capacity(held.len());
@@ -429,11 +437,10 @@ impl Store {
         self.layout.clear_cuts();
         self.set_settings(manifest.settings);
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
-        drop((no_cut, held));
-        self.resident_trees.clear();
+        drop((no_cut, held, stripes));
         self.changes.record_all();
-        // Unmap the old files without holding the locks.
-        drop(old_generations);
+        // Unmap the old files and free the trees without holding the locks.
+        drop((old_generations, old_trees));
         replaced
     }
 

@@ -116,8 +116,8 @@ impl Turns<'_> {
 }
 
 impl Checkpoints {
-    /// Takes a cut: writes back the deferred versions, and reads one length per segment. Locks only the segments that
-    /// defer something. No command may be in flight. `ordering` is opaque consensus state to store with the checkpoint.
+    /// Takes a cut: writes back the dirty trees, and reads one length per segment. Locks only the segments that
+    /// those trees change. No command may be in flight. `ordering` is opaque consensus state to store with the checkpoint.
     ///
     /// # Errors
     /// Fails if the write-back finds corruption. The caller must not write to the engine again.

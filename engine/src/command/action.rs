@@ -132,6 +132,22 @@ impl From<Put> for Action {
 
 /// A transaction is described and evaluated through its parts, so here it stands for a nested one.
 impl Action {
+    /// See [`Plan::reaches_nodes`](super::Plan::reaches_nodes).
+    #[inline]
+    pub(super) fn reaches_nodes(&self) -> bool {
+        match self {
+            Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
+            Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
+            Action::Keyspace(command) => matches!(
+                command,
+                KeyspaceCommand::Rename { .. } | KeyspaceCommand::Copy { .. } | KeyspaceCommand::Move { .. }
+            ),
+            Action::HyperLogLog(_) | Action::Apply(_) => false,
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => false,
+            _ => true,
+        }
+    }
+
     #[inline]
     pub(super) fn describe(&self) -> Description<'_> {
         let description = match self {
@@ -226,24 +242,8 @@ impl Command {
         self.preconditions().is_empty() && self.guard().is_none()
     }
 
-    /// Returns whether the command may read or write the nodes and anchors of collections, which no footprint names.
-    /// See also [`Command::may_reach_nodes`].
-    #[inline]
-    pub fn reaches_nodes(&self) -> bool {
-        self.parts().iter().any(|part| match &part.action {
-            Action::Transaction(_) | Action::Database(_) | Action::String(_) | Action::Bitmap(_) => false,
-            Action::Keyspace(KeyspaceCommand::Read { types, .. }) => !types.is_empty(),
-            Action::Keyspace(command) => matches!(
-                command,
-                KeyspaceCommand::Rename { .. } | KeyspaceCommand::Copy { .. } | KeyspaceCommand::Move { .. }
-            ),
-            Action::HyperLogLog(_) | Action::Apply(_) => false,
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => false,
-            _ => true,
-        })
-    }
-
-    /// Like [`Command::reaches_nodes`], but includes the commands that do so only if they find a chunked string.
+    /// Like [`Plan::reaches_nodes`](super::Plan::reaches_nodes), but includes the commands that do so only if they find
+    /// a chunked string.
     pub fn may_reach_nodes(&self) -> bool {
         let on_string = |part: &Command| match &part.action {
             Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) => !part.is_blind(),
@@ -251,7 +251,7 @@ impl Command {
             Action::Database(command) => matches!(command, DatabaseCommand::ReadRange(_)),
             _ => false,
         };
-        self.reaches_nodes() || self.parts().iter().any(on_string)
+        self.parts().iter().any(|part| part.action.reaches_nodes() || on_string(part))
     }
 
     /// Returns the widest flush that the command contains.

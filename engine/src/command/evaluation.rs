@@ -26,7 +26,7 @@ use budget::{Allowance, Budget};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use tree::{OpenTrees, TreeId};
+use tree::{Loan, PrivateTrees, TreeId};
 use view::{Stored, View};
 
 /// The work of packing an item and of encoding it for the client, apart from its bytes.
@@ -116,7 +116,7 @@ pub(super) fn evaluate_with(
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<Outcome, Fault> {
     let before = budget.spent(Limit::ReplyBytes);
     let earlier_work = budget.all_work();
@@ -142,7 +142,7 @@ pub(super) fn evaluate_with(
         trees.add_work(cx.work());
         if result.is_err() && cx.has_effects() {
             // A tree that was saved before the failure has changes that will not happen.
-            *trees = OpenTrees::default();
+            *trees = PrivateTrees::default();
         }
     }
     match result {
@@ -172,13 +172,20 @@ impl From<Fault> for Stop {
 
 pub(super) type Evaluated<T = Reply> = Result<T, Stop>;
 
+/// What a command has done to a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyChange {
+    Written,
+    Deleted,
+}
+
 /// The evaluation of one command. Its lookups do not see its own effects, and it may change each key only once.
 pub(super) struct Evaluation<'a> {
     pub(super) view: &'a dyn View,
     /// The database in which names are looked up and written.
     pub(super) database: Space,
     pub(super) context: Context,
-    pub(super) trees: Option<&'a mut OpenTrees>,
+    pub(super) trees: Option<&'a mut PrivateTrees>,
     budget: &'a mut Budget,
     /// The work of the transaction's earlier commands.
     earlier_work: u64,
@@ -323,19 +330,14 @@ impl<'a> Evaluation<'a> {
         if self.settings.notifications.are_on() && key.space.is_database() {
             self.notify_replaced(key.as_key(), value.is_some())?;
         }
-        self.pay_for_record(key.name.len() + value.map_or(0, Bytes::len))
+        self.pay_for_records(1, key.name.len() + value.map_or(0, Bytes::len))
     }
 
-    /// Pays for changing a record whose name and value have `len` bytes.
+    /// Pays for changing `count` records whose names and values have `len` bytes in all.
     #[inline]
-    pub(super) fn pay_for_record(&mut self, len: usize) -> Evaluated<()> {
-        self.spend(Limit::Effects, 1)?;
+    pub(super) fn pay_for_records(&mut self, count: u64, len: usize) -> Evaluated<()> {
+        self.spend(Limit::Effects, count)?;
         self.spend(Limit::WrittenBytes, len as u64)
-    }
-
-    /// Returns the first revision of the [run](super::execution::run) that this command is part of, if there is one.
-    pub(super) fn pending_since(&self) -> Option<Revision> {
-        self.trees.as_ref()?.pending_since
     }
 
     pub(super) fn publish(&mut self, message: Publish) {
@@ -359,29 +361,35 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Emits an event if the command has changed the key, and then `del` if it has deleted it.
+    #[inline]
     pub(super) fn notify_change(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
-        let Some(effect) = self.effect_to_notify(name) else { return };
-        let is_deleted = matches!(effect, Effect::Delete { .. });
+        let Some(change) = self.change_to_notify(name) else { return };
         self.notify(class, event, name);
-        if is_deleted {
+        if change == KeyChange::Deleted {
             self.notify(EventClass::Generic, "del", name);
         }
     }
 
     /// Emits an event if the command has written the key, or else `del` if it has deleted it.
     pub(super) fn notify_result(&mut self, class: EventClass, event: &'static str, name: &[u8]) {
-        match self.effect_to_notify(name) {
-            Some(Effect::Delete { .. }) => self.notify(EventClass::Generic, "del", name),
-            Some(_) => self.notify(class, event, name),
+        match self.change_to_notify(name) {
+            Some(KeyChange::Deleted) => self.notify(EventClass::Generic, "del", name),
+            Some(KeyChange::Written) => self.notify(class, event, name),
             None => {}
         }
     }
 
-    fn effect_to_notify(&self, name: &[u8]) -> Option<&Effect> {
+    #[inline]
+    fn change_to_notify(&self, name: &[u8]) -> Option<KeyChange> {
         if !self.settings.notifications.are_on() {
             return None;
         }
-        self.effects.iter().rfind(|effect| effect.key().map(KeyBuf::as_key) == Some(Key::new(self.database, name)))
+        let key = Key::new(self.database, name);
+        match self.effects.iter().rfind(|effect| effect.key().map(KeyBuf::as_key) == Some(key)) {
+            Some(Effect::Delete { .. }) => Some(KeyChange::Deleted),
+            Some(_) => Some(KeyChange::Written),
+            None => self.view.loan(key).is_some_and(Loan::is_saved).then_some(KeyChange::Written),
+        }
     }
 
     /// Emits the events that depend on what a change replaces. Every expired record is replaced or deleted exactly

@@ -1,7 +1,6 @@
-//! The ways to evaluate a command: alone, in a transaction, in a run, step by step in a draft, or as a local read.
+//! The ways to evaluate a command: alone, in a transaction, step by step in a draft, or as a local read.
 
 // Several commands as one.
-pub(super) mod run;
 pub(super) mod stepwise;
 mod transaction;
 mod write_set;
@@ -12,7 +11,7 @@ pub(super) mod pending;
 
 use super::action::{Action, Command};
 use super::evaluation::budget::Budget;
-use super::evaluation::tree::OpenTrees;
+use super::evaluation::tree::PrivateTrees;
 use super::evaluation::view::View;
 use super::evaluation::{Context, Effect, Outcome, evaluate_with};
 use super::plan::Plan;
@@ -35,9 +34,27 @@ pub(crate) fn evaluate_locally(
     plan: &Plan,
     view: &dyn View,
     context: Context,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<(Outcome, u64), Fault> {
     evaluate_claiming(plan, view, context, &mut Budget::local(context.max_value_len), trees)
+}
+
+/// Like [`evaluate_with_work`], on a view that [lends](View::loan) resident trees. Passes the outcome and the work to
+/// `finish`. Returns `None` if the command cannot be evaluated that way, for example because it takes too long.
+#[inline(always)]
+pub(crate) fn evaluate_in_place(
+    plan: &Plan,
+    view: &dyn View,
+    context: Context,
+    trees: &mut PrivateTrees,
+    finish: impl FnOnce(&mut Outcome, u64) -> Result<Option<Reply>, Fault>,
+) -> Result<Option<Reply>, Fault> {
+    let mut budget = Budget::brief(context.max_value_len);
+    match evaluate_within(plan, view, context, &mut budget, Some(trees)) {
+        Ok(Outcome { reply: Reply::Failed(CommandError::OverLimit { .. }), .. }) | Err(Fault::Missing(_)) => Ok(None),
+        Ok(ref mut outcome) => finish(outcome, budget.spent(Limit::Work)),
+        Err(fault) => Err(fault),
+    }
 }
 
 /// Like [`evaluate_locally`], within a budget that claims memory.
@@ -47,7 +64,7 @@ fn evaluate_claiming(
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<(Outcome, u64), Fault> {
     let outcome = evaluate_within(plan, view, context, budget, trees)?;
     if let Some(error) = budget.out_of_memory {
@@ -62,7 +79,7 @@ pub(crate) fn evaluate_with_work(
     plan: &Plan,
     view: &dyn View,
     context: Context,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<(Outcome, u64), Fault> {
     // Only the replica of its client executes a read that waits behind writes.
     let mut budget =
@@ -77,14 +94,14 @@ pub(super) fn evaluate_within(
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<Outcome, Fault> {
     let command = plan.command();
     let key_check = if budget.allows_any_key_count() { Ok(()) } else { plan.check_key_count() };
     let mut result = match (key_check, &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
         (Ok(()), Action::Transaction(transaction)) => {
-            transaction.evaluate(view, context, budget, trees.unwrap_or(&mut OpenTrees::default()))
+            transaction.evaluate(view, context, budget, trees.unwrap_or(&mut PrivateTrees::default()))
         }
         (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context) {
             Some(reply) => Outcome::without_effect(reply),
@@ -108,8 +125,8 @@ pub(super) fn evaluate_within(
 /// Cancels a command whose records exceed `limit` bytes.
 #[cold]
 fn enforce_reservation(command: &Command, budget: &Budget, limit: u64, outcome: &mut Outcome) {
-    // A transaction pays for every change to a record, but writes only the last. In a run, the effects of a single
-    // command are incomplete.
+    // A transaction pays for every change to a record, but writes only the last. A single command has no effects for
+    // what it changes in place.
     let needed = match command.is_transaction() {
         true => outcome.effects.iter().map(Effect::record_len).sum(),
         false => budget.records_len(),
@@ -126,7 +143,7 @@ pub(super) fn evaluate_part(
     view: &dyn View,
     context: Context,
     budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<Outcome, Fault> {
     evaluate_with(|cx| command.action.evaluate(cx), command.database, view, context, budget, trees)
 }

@@ -32,12 +32,56 @@ pub struct Plan(Box<Planned>);
 struct Planned {
     command: Command,
     encoded_len: usize,
+    overall: Overall,
     /// One for each of the command's [parts](Command::parts).
     parts: SmallVec<[Part; 1]>,
     /// The keys of each part in turn, and then those of the preconditions.
     keys: SmallVec<[KeyEntry; 1]>,
     /// Their names, one after the other. A copy is cheaper than a shared reference count.
     names: SmallVec<[u8; 48]>,
+}
+
+/// What follows from all parts together. Most stages ask for some of it.
+#[derive(Debug, Clone, Copy)]
+struct Overall {
+    footprint: Footprint,
+    is_read_only: bool,
+    /// Whether each part overwrites its keys.
+    only_overwrites: bool,
+    sets_expiry: bool,
+    since: Since,
+    /// The kind of write, apart from what it consumes.
+    kind: WriteKind,
+    consumes: bool,
+    reaches_nodes: bool,
+}
+
+impl Overall {
+    /// That of no parts.
+    const EMPTY: Overall = Overall {
+        footprint: Footprint::Keys,
+        is_read_only: true,
+        only_overwrites: true,
+        sets_expiry: false,
+        since: Since::Always,
+        kind: WriteKind::LogOnly,
+        consumes: false,
+        reaches_nodes: false,
+    };
+
+    #[inline(always)]
+    fn and(self, part: &Part) -> Overall {
+        Overall {
+            footprint: self.footprint.max(part.footprint),
+            is_read_only: self.is_read_only && part.effect.access() == Access::Read,
+            only_overwrites: self.only_overwrites && part.effect == Usage::Overwrite,
+            sets_expiry: self.sets_expiry || part.sets_expiry,
+            since: self.since.max(part.since),
+            kind: self.kind.max(part.kind),
+            consumes: self.consumes || part.consumes,
+            reaches_nodes: self.reaches_nodes || part.reaches_nodes,
+        }
+    }
 }
 
 /// What the description of one part says, apart from the names of its keys.
@@ -57,6 +101,7 @@ pub(super) struct Part {
     footprint: Footprint,
     since: Since,
     sets_expiry: bool,
+    reaches_nodes: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -99,7 +144,20 @@ impl Part {
         };
         let has_destination =
             matches!(keys, Keys::Transfer { .. } | Keys::Indirect { destination: Some(_), .. } | Keys::Delivery { .. });
-        Part { cost, key_count, usage, has_destination, effect, kind, consumes, footprint, since, sets_expiry }
+        let reaches_nodes = action.reaches_nodes();
+        Part {
+            cost,
+            key_count,
+            usage,
+            has_destination,
+            effect,
+            kind,
+            consumes,
+            footprint,
+            since,
+            sets_expiry,
+            reaches_nodes,
+        }
     }
 }
 
@@ -127,7 +185,7 @@ impl Plan {
 
     /// Plans the transaction that `make` builds from the commands of these plans, without describing them again.
     pub fn of_transaction(plans: Vec<Plan>, seed: u64, make: impl FnOnce(Vec<Command>) -> Transaction) -> Plan {
-        let (mut parts, mut keys, mut names) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
+        let (mut parts, mut keys, mut names) = (SmallVec::<[Part; 1]>::new(), SmallVec::new(), SmallVec::new());
         let commands = plans.into_iter().map(|Plan(plan)| {
             assert!(!plan.command.is_transaction(), "transactions cannot be nested");
             parts.extend_from_slice(&plan.parts);
@@ -136,23 +194,27 @@ impl Plan {
             plan.command
         });
         let command = Command::from(make(commands.collect()));
-        let mut plan = Plan(Box::new(Planned { encoded_len: command.encoded_len(), command, parts, keys, names }));
+        let (encoded_len, overall) = (command.encoded_len(), parts.iter().fold(Overall::EMPTY, Overall::and));
+        let mut plan = Plan(Box::new(Planned { command, encoded_len, overall, parts, keys, names }));
         plan.add_preconditions(seed);
         plan
     }
 
-    #[inline]
+    #[inline(always)]
     fn without_parts(command: Command, encoded_len: usize) -> Plan {
-        let (parts, keys, names) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
-        Plan(Box::new(Planned { command, encoded_len, parts, keys, names }))
+        // Allocating first lets the compiler build the value on the heap, without a copy.
+        let (place, parts, keys, names) = (Box::new_uninit(), SmallVec::new(), SmallVec::new(), SmallVec::new());
+        Plan(Box::write(place, Planned { command, encoded_len, overall: Overall::EMPTY, parts, keys, names }))
     }
 
     fn describe_parts(&mut self, seed: u64) {
-        let Planned { command, parts, keys, names, .. } = &mut *self.0;
+        let Planned { command, overall, parts, keys, names, .. } = &mut *self.0;
         for part in command.parts() {
             let (description, earlier_keys) = (part.action.describe(), keys.len());
             let footprint = description.named_keys(part.database, |key, usage| add_key(keys, names, key, usage, seed));
-            parts.push(Part::new(&part.action, &description, keys.len() - earlier_keys, footprint));
+            let part = Part::new(&part.action, &description, keys.len() - earlier_keys, footprint);
+            *overall = overall.and(&part);
+            parts.push(part);
         }
         self.add_preconditions(seed);
     }
@@ -222,39 +284,45 @@ impl Plan {
     /// Returns whether the command touches only the keys that it names.
     #[inline]
     pub fn footprint(&self) -> Footprint {
-        self.parts().iter().map(|part| part.footprint).fold(Footprint::Keys, Ord::max)
+        self.0.overall.footprint
     }
 
     /// Returns whether the command cannot change the state.
     #[inline]
     pub fn is_read_only(&self) -> bool {
-        self.parts().iter().all(|part| part.effect.access() == Access::Read)
+        self.0.overall.is_read_only
     }
 
     /// Returns whether this is a blind write: neither its effect nor its reply depends on the state. It can execute
     /// without knowing the current versions of its keys.
     #[inline]
     pub fn is_blind(&self) -> bool {
-        self.parts().iter().all(|part| part.effect == Usage::Overwrite) && self.command().is_unconditional()
+        self.0.overall.only_overwrites && self.command().is_unconditional()
     }
 
     /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.
     #[inline]
     pub fn sets_expiry(&self) -> bool {
-        self.parts().iter().any(|part| part.sets_expiry)
+        self.0.overall.sets_expiry
+    }
+
+    /// Returns whether the command may read or write the nodes and anchors of collections, which no footprint names.
+    /// See also [`Command::may_reach_nodes`].
+    #[inline]
+    pub fn reaches_nodes(&self) -> bool {
+        self.0.overall.reaches_nodes
     }
 
     /// Returns the first cluster version that can execute the command.
     #[inline]
     pub fn since(&self) -> Since {
-        self.parts().iter().map(|part| part.since).fold(Since::Always, Ord::max)
+        self.0.overall.since
     }
 
     /// Returns what the command does to the amount of data.
     #[inline]
     pub fn write_kind(&self) -> WriteKind {
-        let kind = self.parts().iter().map(|part| part.kind).fold(WriteKind::LogOnly, Ord::max);
-        kind.with_consumer(self.parts().iter().any(|part| part.consumes))
+        self.0.overall.kind.with_consumer(self.0.overall.consumes)
     }
 
     /// Returns the bytes of the command's encoding, without any limit that was set later.

@@ -118,6 +118,7 @@ impl Reply {
     }
 
     /// Estimates the reply's size in memory, in bytes.
+    #[inline]
     pub fn size(&self) -> usize {
         self.weigh(size_of::<Reply>())
     }
@@ -125,7 +126,11 @@ impl Reply {
     #[inline]
     fn weigh(&self, overhead: usize) -> usize {
         // Most replies that are weighed belong to writes.
-        if let Reply::Written(_) = self { overhead } else { self.weigh_contents(overhead) + overhead }
+        match self {
+            Reply::Written(_) => overhead,
+            Reply::Integer(_) => 8 + overhead,
+            _ => self.weigh_contents(overhead) + overhead,
+        }
     }
 
     fn weigh_contents(&self, overhead: usize) -> usize {

@@ -80,6 +80,11 @@ impl MemoryBudget {
         self.max_estimated_write() / 2
     }
 
+    /// Returns the most bytes that the decoded collections take: 32 MiB for each GiB, between 16 MiB and 1 GiB.
+    pub fn max_resident_trees(self) -> usize {
+        (self.0 / 32).clamp(16 << 20, 1 << 30) as usize
+    }
+
     /// Returns the most bytes in the reply to a read outside the log. Encoding it takes as much again.
     pub fn max_read_reply(self) -> u64 {
         self.0 / 4

@@ -9,7 +9,7 @@
 
 use super::file::{RecordFile, SegmentFile};
 use super::image::ImageBuilder;
-use super::installed::Installed;
+use super::installed::{Absent, Installed};
 use super::record::{Pointer, Record};
 use super::refresh::swap_tail;
 use super::{Generation, Segment};
@@ -149,8 +149,8 @@ pub(crate) fn compact(
                 let what = format!("S3: records add up to {}, but the totals are {}", new.totals, old.totals);
                 return Err(file.damaged(tail, &what));
             }
-            // The deferred versions stay, and will be written to the new file (W2).
-            if let len @ 1.. = guard.state.deferred.len() {
+            // The dirty trees will be written to the new file (W2).
+            if let len @ 1.. = segment.held() {
                 new.reserve(len)?;
             }
             // Lock order: segment lock first, because a flush holds all segment locks when it takes `layout`. Dropping
@@ -193,7 +193,7 @@ impl Installed {
         let value = stored.map_or(&[][..], |stored| stored.value);
         let before = self.length();
         // No cut refers to the new generation yet.
-        self.write(self.hash(record.key), record.key, record.head, value, 0)?;
+        self.write(self.hash(record.key), record.key, record.head, value, 0, Absent::Skip)?;
         // An in-place put also leaves the length unchanged, hence the tombstone check.
         if stored.is_none() && self.length() == before {
             self.tombstone_horizon = self.tombstone_horizon.max(record.head.revision);

@@ -4,7 +4,7 @@
 //! two, with a pointer to its newest record. Tombstones stay in the index until compaction, so that an
 //! older cut can be read by walking the chain of versions from any key.
 //!
-//! A version is updated in place by a successor of the same length ([`Installed::append`]) if it is in no cut, is not
+//! A version is updated in place by a successor of the same length ([`Installed::write`]) if it is in no cut, is not
 //! visible to readers outside the lock, and has not been submitted for writeback. Otherwise the new version is
 //! appended.
 
@@ -14,7 +14,7 @@ use super::expiry_map::ExpiryMap;
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, ImageSlot};
 use super::rebuild::ReadError;
-use super::record::{Content, Kind, Pointer, Record, RecordHead};
+use super::record::{Kind, Pointer, Record, RecordHead};
 use super::totals::{Contribution, SpaceCount};
 use super::zone_map::ZoneMap;
 use super::{SegmentCut, Totals, install};
@@ -43,6 +43,15 @@ pub(crate) enum ImageAt {
 
 /// Maximum bytes of a record to prefetch before its head is read: as many as a CPU core can have in flight.
 pub(crate) const PREFETCH_MAX: u64 = 1152;
+
+/// What deleting a key that has no record does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Absent {
+    /// It writes nothing.
+    Skip,
+    /// It writes a tombstone.
+    Bury,
+}
 
 /// A key's slot in the index.
 #[derive(Debug, Clone, Copy)]
@@ -317,7 +326,7 @@ impl Installed {
         }
     }
 
-    /// Writes a version into space that was [reserved](Installed::reserve) earlier.
+    /// Writes a version into space that was [reserved](Installed::reserve) earlier, and fills in its head's `previous`.
     ///
     /// The version replaces its predecessor in place if the two have the same length, and the predecessor lies at or
     /// above both `frozen` and [`given`](Installed::given) and is not visible to readers outside the lock (S1).
@@ -325,11 +334,6 @@ impl Installed {
     ///
     /// # Errors
     /// The replaced version is corrupt.
-    pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, frozen: u64) -> Result<(), Fault> {
-        self.write(hash, key, RecordHead::new(key, content), content.value.unwrap_or_default(), frozen)
-    }
-
-    /// Like [`Installed::append`], but takes a prepared head and fills in its `previous` field.
     pub(super) fn write(
         &mut self,
         hash: KeyHash,
@@ -337,10 +341,12 @@ impl Installed {
         head: RecordHead,
         value: &[u8],
         frozen: u64,
+        absent: Absent,
     ) -> Result<(), Fault> {
         let (file, frozen) = (self.file.id(), frozen.max(self.given()));
         let previous = self.find(hash, key, frozen)?.map(|(found, record)| (found, record.pointer, record.head));
-        if head.kind == Kind::Tombstone && previous.is_none_or(|(_, _, old)| old.kind == Kind::Tombstone) {
+        if head.kind == Kind::Tombstone && previous.map_or(absent == Absent::Skip, |(_, _, old)| old.kind == head.kind)
+        {
             return Ok(());
         }
         let mut pointer = Pointer::NONE;

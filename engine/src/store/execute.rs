@@ -1,29 +1,30 @@
 //! Command execution: lock the segments, evaluate the command, reserve space, apply the effects.
 //!
-//! A command on strings holds the locks of its segments throughout. Any other is evaluated without locks, or has been
-//! [prepared](Prepared) by a draft, and then [commits](Store::commit) its write set.
+//! A command on strings holds the locks of its segments throughout. One on resident trees changes them
+//! [in place](super::in_place). Any other is evaluated without locks, or has been [prepared](Prepared) by a draft, and
+//! then applies its write set.
 
 use super::Store;
-use super::snapshot::{view_of, with_nodes};
+use super::snapshot::with_nodes;
 use super::view::Locked;
+use crate::command::{Action, Command, DatabaseCommand, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{
-    Access, Action, Command, DatabaseCommand, Footprint, Keys, KeyspaceCommand, Reply, evaluate_with_work,
-};
-use crate::command::{
-    Added, CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, OpenTrees, Outcome, Plan,
-    PlannedKey, Prepared, Put, ReadTime, Run, RunOutput, Size, Stored, StringCommand, View, evaluate, evaluate_locally,
-    read_local,
+    CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, Outcome, Plan, PlannedKey, Prepared,
+    PrivateTrees, Put, ReadTime, Size, Stored, StringCommand, View, evaluate, evaluate_locally, read_local,
 };
 use crate::error::Fault;
-use crate::key::{Key, KeyHash, SegmentId, Space, ValueType, record_len};
+use crate::key::{Key, KeyBuf, KeyHash, Space, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Installed, Kind, SegmentGuard};
-use smallvec::SmallVec;
-use std::cell::RefCell;
+use crate::segment::{Content, Installed, Kind};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// A blind `SET` of up to this [size](Plan::size) is within all limits but that on its value.
 const SHORT_PUT_LEN: usize = 1024;
+/// The work of encoding and writing a record of a collection, apart from its bytes.
+const WORK_PER_WRITTEN_RECORD: u64 = 768;
+/// An estimate waits this long for a resident tree, and otherwise uses the stored head.
+const SIZE_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl Store {
     /// Plans a command for this store.
@@ -73,10 +74,13 @@ impl Store {
             && self.is_in_order(revision);
         let (true, Some(PlannedKey { key, hash, .. })) = (is_plain, plan.keys().next()) else { return Ok(false) };
         let Ok(Some(expires_at_ms)) = put.expiry.resolve(now_ms, None) else { return Ok(false) };
-        let mut guard = self.lock_segment(hash.segment(self.place.segments).index())?;
+        if self.resident_trees.may_be_dirty(hash) {
+            return Ok(false);
+        }
+        let mut guard = self.lock_segment_of(hash)?;
         guard.reserve(record_len(key.name.len(), put.value.len()))?;
         let content = Content { value: Some(&put.value), value_type: ValueType::String, revision, expires_at_ms };
-        let result = guard.write(hash, key, &content, self.deferral_limit.get());
+        let result = guard.append(hash, key, &content);
         self.changes.record_name(key.space, &put.key);
         result.map(|()| true)
     }
@@ -106,8 +110,9 @@ impl Store {
                         )),
                 "L2: a transaction has the outcome that it had on its draft"
             );
-            let work = if command.is_transaction() && !command.reaches_nodes() { 0 } else { work };
-            self.commit(effects, |_| context.revision, work)?;
+            self.write_back_under(effects)?;
+            self.apply_unlocked(effects, context.revision)?;
+            self.count_work(plan, work, effects);
             self.publish(messages.to_vec(), context.revision);
             return Ok(reply);
         }
@@ -118,6 +123,10 @@ impl Store {
             return Ok(reply);
         }
         let result = self.evaluate_and_apply(plan, context, evaluate_locally);
+        if let (Action::Keyspace(KeyspaceCommand::Sweep { .. }), Ok(Reply::Integer(count))) = (&command.action, &result)
+        {
+            self.expired.fetch_add(count.unsigned_abs(), Ordering::Relaxed);
+        }
         if matches!(result, Ok(Reply::Failed(CommandError::OutOfMemory(_)))) && !plan.is_read_only() {
             // An ordered write cannot be refused (E2), but it need not run beside other large ones.
             let _turn = self.large_write.lock();
@@ -137,50 +146,29 @@ impl Store {
         Ok(Reply::Written(revision))
     }
 
-    /// Executes the first of these consecutive commands as a run, if at least two are on the same collection alone, and
-    /// returns their replies. The outcome is that of [`Store::execute`], but each changed record is encoded only once.
-    /// The next command must then execute alone. Nothing that conflicts with any of the commands may run meanwhile.
-    ///
-    /// `measure` is called with a command's position, and its result is held while that command is evaluated.
-    ///
-    /// # Errors
-    /// Those of [`Store::execute`]. On a full disk, none of the commands has an effect.
-    pub fn execute_run<'c, T>(
+    /// Tries the ways of evaluating a command that need no private trees: `in_place` on resident ones, and `locked` on
+    /// the records of its keys. Returns `None` if neither fits.
+    #[inline(always)]
+    fn without_private_trees<T>(
         &self,
-        commands: impl Iterator<Item = (&'c Plan, Context)> + Clone,
-        measure: impl Fn(usize) -> T,
-    ) -> Result<Vec<Reply>, Fault> {
-        let mut rest = commands.clone();
-        let Some((first, context)) = rest.next() else { return Ok(Vec::new()) };
-        let Some(key) = first.run_key() else { return Ok(Vec::new()) };
-        if rest.next().is_none_or(|(second, _)| second.run_key() != Some(key)) || !self.settings.is_active() {
-            return Ok(Vec::new());
+        plan: &Plan,
+        in_place: impl Fn() -> Result<Option<T>, Fault>,
+        locked: impl FnOnce() -> Result<T, Fault>,
+    ) -> Result<Option<T>, Fault> {
+        if plan.reaches_nodes() {
+            return in_place();
         }
-        let (base, mut max_len) = (view_of(self, first), usize::MAX);
-        let run = 'attempt: loop {
-            let mut run =
-                Run::new(self.resident_trees.take(first.keys().map(|it| (it.key, it.hash))), context.revision);
-            for (plan, context) in commands.clone().take(max_len).take_while(|(it, _)| it.run_key() == Some(key)) {
-                let _measurement = measure(run.len());
-                match run.add(plan, &base, context) {
-                    Added::Yes => {}
-                    Added::Last | Added::No => break,
-                    Added::Spoiled => {
-                        max_len = run.len();
-                        continue 'attempt;
-                    }
-                }
-            }
-            break run;
-        };
-        drop(base);
-        let Some((RunOutput { replies, effects, revisions, messages, work }, trees)) = run.finish() else {
-            return Ok(Vec::new());
-        };
-        self.commit(&effects, |at| revisions[at], work)?;
-        messages.into_iter().for_each(|(messages, revision)| self.publish(messages, revision));
-        self.resident_trees.keep(trees);
-        Ok(replies)
+        // A blind write must compare revisions, and replaces any tree anyway.
+        let may_have_tree = self.may_have_dirty_tree(plan) && !plan.is_blind();
+        if may_have_tree && let Some(result) = in_place()? {
+            return Ok(Some(result));
+        }
+        match locked() {
+            // It has found a chunked string.
+            Err(Fault::Missing(_)) if may_have_tree => Ok(None),
+            Err(Fault::Missing(_)) => in_place(),
+            result => result.map(Some),
+        }
     }
 
     #[inline]
@@ -188,26 +176,25 @@ impl Store {
         &self,
         plan: &Plan,
         context: Context,
-        evaluate: impl Fn(&Plan, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
+        evaluate: impl Fn(&Plan, &dyn View, Context, Option<&mut PrivateTrees>) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
-        let reaches_nodes = plan.command().reaches_nodes();
-        if !reaches_nodes {
-            match self.execute_locked(plan, context, &evaluate) {
-                // It has found a chunked string.
-                Err(Fault::Missing(_)) => {}
-                result => return result,
-            }
+        let (in_place, locked) =
+            (|| self.execute_in_place(plan, context), || self.execute_locked(plan, context, &evaluate));
+        if let Some(reply) = self.without_private_trees(plan, in_place, locked)? {
+            return Ok(reply);
         }
         let evaluated = self.with_trees(plan, |view, trees| evaluate(plan, view, context, Some(trees)))?;
         let ((Outcome { reply, effects, messages }, work), mut trees) =
             evaluated.expect("E1: no conflicting command runs at the same time");
-        self.commit(&effects, |_| context.revision, if reaches_nodes { work } else { 0 })?;
+        self.apply_unlocked(&effects, context.revision)?;
+        self.count_work(plan, work, &effects);
         self.publish(messages, context.revision);
         if effects.is_empty() {
             // A transaction may have saved trees before it was rolled back.
             trees.close_saved_at(context.revision);
         }
-        self.resident_trees.keep(trees);
+        self.resident_trees.keep(&mut trees);
+        self.resident_trees.keep_within_limit();
         Ok(reply)
     }
 
@@ -218,9 +205,9 @@ impl Store {
         &self,
         plan: &Plan,
         context: Context,
-        evaluate: impl Fn(&Plan, &dyn View, Context, Option<&mut OpenTrees>) -> Result<(Outcome, u64), Fault>,
+        evaluate: impl Fn(&Plan, &dyn View, Context, Option<&mut PrivateTrees>) -> Result<(Outcome, u64), Fault>,
     ) -> Result<Reply, Fault> {
-        let mut locked = self.lock_for(plan)?;
+        let locked = self.lock_for(plan)?;
         let (mut outcome, _) = evaluate(plan, &locked, context, None)?;
         if context.revision.instance().get() < self.ahead.load(Ordering::Relaxed) && plan.is_blind() {
             outcome.effects = without_older(outcome.effects, &locked, context.revision)?;
@@ -228,12 +215,9 @@ impl Store {
         if outcome.effects.iter().any(|effect| matches!(effect, Effect::Put { key, .. } if key.space == Space::NODES)) {
             // It has written chunks, which belong to other segments.
             drop(locked);
-            self.commit(&outcome.effects, |_| context.revision, 0)?;
+            self.apply_unlocked(&outcome.effects, context.revision)?;
         } else if !outcome.effects.is_empty() {
-            self.apply(&mut locked, &outcome.effects, |_| context.revision)?;
-        }
-        if let Action::Keyspace(KeyspaceCommand::Sweep { .. }) = plan.command().action {
-            self.expired.fetch_add(outcome.effects.len() as u64, Ordering::Relaxed);
+            self.apply(locked, &outcome.effects, context.revision)?;
         }
         if self.evaluation_settings().notifications.depend_on_old_records()
             && !self.is_in_order(context.revision)
@@ -246,23 +230,23 @@ impl Store {
         Ok(outcome.reply)
     }
 
-    /// Like [`with_nodes`], with the command's resident trees. Also returns the trees that the last attempt leaves
+    /// Like [`with_nodes`], with the command's clean resident trees as private ones. Also returns the trees that the last attempt leaves
     /// open.
     #[inline]
     fn with_trees<T>(
         &self,
         plan: &Plan,
-        evaluate: impl Fn(&dyn View, &mut OpenTrees) -> Result<T, Fault>,
-    ) -> Result<Option<(T, OpenTrees)>, Fault> {
+        evaluate: impl Fn(&dyn View, &mut PrivateTrees) -> Result<T, Fault>,
+    ) -> Result<Option<(T, PrivateTrees)>, Fault> {
         with_nodes(self, plan, |view| {
-            let mut trees = self.resident_trees.take(plan.keys().map(|it| (it.key, it.hash)));
+            let mut trees = self.resident_trees.take_clean(plan.keys().map(|it| (it.key, it.hash)));
             Ok((evaluate(view, &mut trees)?, trees))
         })
     }
 
     /// Passes the messages of a command that has taken effect to the outbox.
     #[inline]
-    fn publish(&self, messages: Vec<Message>, revision: Revision) {
+    pub(super) fn publish(&self, messages: Vec<Message>, revision: Revision) {
         if !messages.is_empty() {
             self.outbox.lock().record(messages, revision);
         }
@@ -331,16 +315,15 @@ impl Store {
             return Ok(Some(Reply::Failed(error)));
         }
         let max_value_len = self.data.format.shape.max_value_len as usize;
-        if !plan.command().reaches_nodes() {
-            match read_local(plan, &self.lock_for(plan)?, time, max_value_len, None) {
-                // It has found a chunked string.
-                Err(Fault::Missing(_)) => {}
-                result => return result,
-            }
+        let in_place = || Ok(self.read_in_place(plan, time)?.map(Some));
+        let locked = || read_local(plan, &self.lock_for(plan)?, time, max_value_len, None);
+        if let Some(reply) = self.without_private_trees(plan, in_place, locked)? {
+            return Ok(reply);
         }
         let read = self.with_trees(plan, |view, trees| read_local(plan, view, time, max_value_len, Some(trees)))?;
-        let Some((reply, trees)) = read else { return Ok(None) };
-        self.resident_trees.keep(trees);
+        let Some((reply, mut trees)) = read else { return Ok(None) };
+        self.resident_trees.keep(&mut trees);
+        self.resident_trees.keep_within_limit();
         Ok(reply)
     }
 
@@ -371,8 +354,11 @@ impl Store {
         now_ms: u64,
         f: impl FnOnce(Option<Stored<'_>>) -> T,
     ) -> Result<T, Fault> {
-        let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
-        let stored = guard.stored(hash, key)?;
+        if key.space.is_database() && self.resident_trees.may_be_dirty(hash) {
+            self.write_back_in(&self.resident_trees.lock(hash), hash, key)?;
+        }
+        let guard = self.lock_segment_of(hash)?;
+        let stored = guard.installed().stored(hash, key)?;
         let visible = stored.filter(|stored| stored.is_visible_at(now_ms));
         if stored.is_some() && visible.is_none() {
             self.note_expired(key);
@@ -383,8 +369,11 @@ impl Store {
     /// Returns whether a key has a version, even an expired one, without reading or verifying the value.
     pub(crate) fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
         let hash = self.hash(key);
-        let guard = self.lock_segment(hash.segment(self.place.segments).index())?;
-        Ok(guard.installed().newest(hash, key)?.is_some_and(|record| record.head.kind == Kind::Put))
+        Ok(self
+            .lock_segment_of(hash)?
+            .installed()
+            .newest(hash, key)?
+            .is_some_and(|record| record.head.kind == Kind::Put))
     }
 
     /// Returns the size of a key's value, even if it has expired, without reading a string's value. The size is 0 if
@@ -392,23 +381,30 @@ impl Store {
     /// promptly.
     pub fn size_of(&self, key: Key<'_>) -> Size {
         let hash = self.hash(key);
+        if self.resident_trees.may_be_dirty(hash)
+            && let Some(stripe) = self.resident_trees.try_lock_for(hash, SIZE_TIMEOUT)
+            && let Some(resident) = stripe.find(hash, key).filter(|resident| resident.is_dirty())
+        {
+            return resident.tree.borrow().with_head(|head| self.size_of_version(head));
+        }
         let segment = &self.segments[hash.segment(self.place.segments).index()];
         let Ok(guard) = segment.lock_soon(&self.place) else { return Size::default() };
         let Some(guard) = guard else {
             let value_len = self.data.format.shape.max_value_len as usize;
             return Size { value_len, unseen_len: MAX_WRITTEN_LEN as u64, ..Size::default() };
         };
-        let stored = guard.deferred(hash, key).or_else(|| {
-            let record = guard.installed().newest(hash, key).ok()??;
-            if record.head.value_type == ValueType::String {
-                record.stored_unverified()
-            } else {
-                record.stored().ok()?
-            }
-        });
-        let is_chunked = stored.is_some_and(|stored| stored.value_type == ValueType::ChunkedString);
-        let size = Size { is_chunked, ..Size::of_string(stored.map_or(0, Stored::value_len)) };
-        let Some(Head { tree, elements, data_len, .. }) = stored.and_then(Stored::collection) else { return size };
+        let stored =
+            guard.installed().newest(hash, key).ok().flatten().and_then(|record| match record.head.value_type {
+                ValueType::String => record.stored_unverified(),
+                _ => record.stored().ok()?,
+            });
+        stored.map_or_else(Size::default, |stored| self.size_of_version(stored))
+    }
+
+    fn size_of_version(&self, stored: Stored<'_>) -> Size {
+        let is_chunked = stored.value_type == ValueType::ChunkedString;
+        let size = Size { is_chunked, ..Size::of_string(stored.value_len()) };
+        let Some(Head { tree, elements, data_len, .. }) = stored.collection() else { return size };
         let longest_leaf = tree.map_or(0, |tree| self.long_nodes.longest(tree)).into();
         Size { elements, data_len, longest_leaf, ..size }
     }
@@ -417,114 +413,66 @@ impl Store {
     /// no version or it cannot be read.
     pub fn revision_of(&self, key: Key<'_>) -> Option<Revision> {
         let hash = self.hash(key);
-        let guard = self.lock_segment(hash.segment(self.place.segments).index()).ok()?;
-        guard.revision(hash, key).ok()?
+        if self.resident_trees.may_be_dirty(hash)
+            && let Some(resident) = self.resident_trees.lock(hash).find(hash, key).filter(|it| it.is_dirty())
+        {
+            return resident.tree.borrow().revision();
+        }
+        self.lock_segment_of(hash).ok()?.revision(hash, key).ok()?
     }
 
-    pub(super) fn lock_for(&self, plan: &Plan) -> Result<Locked<'_>, Fault> {
-        let segment_of = |(hash, _): (KeyHash, Access)| hash.segment(self.place.segments);
-        match (plan.footprint(), plan.key_count(), plan.hashes().next()) {
-            (Footprint::Everything, ..) => self.lock_all(plan),
-            (Footprint::Keys, 1, Some(only @ (hash, _))) => {
-                let guard = self.lock_segment(segment_of(only).index())?;
-                // Prefetch the index slot, so that it loads while evaluation starts.
-                if let Some(slot) = guard.installed().slot_of(hash) {
-                    slot.ask();
-                }
-                Ok(self.locked(SmallVec::from_buf([guard])))
+    /// Applies a write set that was computed without locks. No dirty tree may depend on a record that it replaces.
+    pub(super) fn apply_unlocked(&self, effects: &[Effect], revision: Revision) -> Result<(), Fault> {
+        if effects.is_empty() { Ok(()) } else { self.apply(self.lock_for_effects(effects)?, effects, revision) }
+    }
+
+    /// Writes back the trees whose heads a write set replaces (W3).
+    fn write_back_under(&self, effects: &[Effect]) -> Result<(), Fault> {
+        if self.resident_trees.dirty_len() == 0 {
+            return Ok(());
+        }
+        for effect in effects {
+            let Some(key) = effect.key().map(KeyBuf::as_key) else { return self.write_back_all() };
+            let hash = key.space.is_database().then(|| self.hash(key));
+            if let Some(hash) = hash.filter(|hash| self.resident_trees.may_be_dirty(*hash)) {
+                self.write_back_in(&self.resident_trees.lock(hash), hash, key)?;
             }
-            (Footprint::Keys, ..) => self.lock_each(&mut plan.hashes().map(segment_of).collect::<SmallVec<[_; 4]>>()),
         }
-    }
-
-    /// Applies a write set that was computed without locks, and counts its work on collections.
-    fn commit(&self, effects: &[Effect], revision_at: impl Fn(usize) -> Revision, work: u64) -> Result<(), Fault> {
-        if !effects.is_empty() {
-            self.apply(&mut self.lock_for_effects(effects)?, effects, revision_at)?;
-        }
-        self.collection_work.fetch_add(work, Ordering::Relaxed);
         Ok(())
     }
 
-    fn lock_for_effects(&self, effects: &[Effect]) -> Result<Locked<'_>, Fault> {
-        let segment_of = |effect: &Effect| Some(self.hash(effect.key()?.as_key()).segment(self.place.segments));
-        let segments: Option<SmallVec<[SegmentId; 16]>> = effects.iter().map(segment_of).collect();
-        self.lock_each(&mut segments.unwrap_or_else(|| (0..self.place.segments).map(SegmentId).collect()))
-    }
-
-    fn lock_each(&self, segments: &mut [SegmentId]) -> Result<Locked<'_>, Fault> {
-        segments.sort_unstable();
-        let mut guards = SmallVec::with_capacity(segments.len().min(self.segments.len()));
-        for equal in segments.chunk_by(SegmentId::eq) {
-            guards.push(self.lock_segment(equal[0].index())?);
-        }
-        Ok(self.locked(guards))
-    }
-
-    pub(super) fn lock_all(&self, plan: &Plan) -> Result<Locked<'_>, Fault> {
-        let (mut guards, needs_key_order) = (SmallVec::new(), self.needs_key_order(plan.command()));
-        for index in 0..self.segments.len() {
-            let mut guard = self.lock_segment(index)?;
-            // W3: a walk or a scan reads heads from the file.
-            guard.write_back_where(|space, _| space != Space::NODES)?;
-            if needs_key_order {
-                guard.installed_mut().sort()?;
-            }
-            guards.push(guard);
-        }
-        Ok(self.locked(guards))
-    }
-
+    /// Counts what a replay of a command on collections would take: its work, and that of writing its effects.
     #[inline]
-    fn locked<'s>(&'s self, guards: SmallVec<[SegmentGuard<'s>; 1]>) -> Locked<'s> {
-        Locked { guards, store: self, checked: RefCell::default() }
+    pub(super) fn count_work(&self, plan: &Plan, work: u64, effects: &[Effect]) {
+        if plan.reaches_nodes() || matches!(plan.command().action, Action::Apply(_)) {
+            let writing: u64 = effects.iter().map(|effect| WORK_PER_WRITTEN_RECORD + effect.record_len() / 2).sum();
+            self.collection_work.fetch_add(work + writing, Ordering::Relaxed);
+        }
     }
 
-    /// Returns whether the command needs keys in sorted order. Sorting reads every key added since the last index
-    /// image.
-    fn needs_key_order(&self, command: &Command) -> bool {
-        command.parts().iter().filter_map(Command::unnamed_keys).any(|keys| match keys {
-            Keys::Range(_) => true,
-            // The counts are stable, because nothing runs beside a write to all keys.
-            Keys::Database => {
-                command.is_transaction()
-                    || self.key_count_in(Space::DELIVERIES) > 0
-                    || (1..self.key_count()).contains(&self.key_count_in(command.database))
-            }
-            Keys::Listed(_) | Keys::Entries(_) | Keys::Transfer { .. } | Keys::Orphans(_) => false,
-            Keys::Delivery { .. } | Keys::Indirect { .. } | Keys::Scan(_) | Keys::All => false,
-        })
-    }
-
-    /// Applies all effects or none. `revision_at` maps the position of an effect to its revision.
-    fn apply(
-        &self,
-        locked: &mut Locked<'_>,
-        effects: &[Effect],
-        revision_at: impl Fn(usize) -> Revision,
-    ) -> Result<(), Fault> {
+    /// Applies all effects or none, and releases the locks.
+    fn apply(&self, mut locked: Locked<'_>, effects: &[Effect], revision: Revision) -> Result<(), Fault> {
         // Apart from corruption, reserving space is the only step that can fail, so do it before changing anything.
         match effects {
             [Effect::Flush, after @ ..] => {
-                let room = space_for(locked, after);
-                self.flush(locked, &room)?;
-                self.note_state_replaced(revision_at(0).instance());
+                let room = space_for(&locked, after);
+                self.flush(&mut locked, &room)?;
+                self.note_state_replaced(revision.instance());
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
                 let hash = locked.hash(key.as_key());
                 locked.guard_mut(hash).reserve(one.record_len())?;
             }
             many => {
-                let sums = space_for(locked, many);
+                let sums = space_for(&locked, many);
                 for (guard, sum) in locked.guards.iter_mut().zip(sums).filter(|(_, sum)| *sum > 0) {
                     guard.reserve(sum)?;
                 }
             }
         }
-        let (mut result, deferral_limit) = (Ok(()), self.deferral_limit.get());
-        for (at, effect) in effects.iter().enumerate() {
+        let mut result = Ok(());
+        for effect in effects {
             self.long_nodes.record(effect);
-            let revision = revision_at(at);
             let (key, content) = match effect {
                 Effect::Put { key, value_type, value, expires_at_ms } => (
                     key,
@@ -535,10 +483,14 @@ impl Store {
             };
             let hash = locked.hash(key.as_key());
             // A key that cannot be written cannot be read either, so going on shows no reader a part of the command.
-            if let Err(fault) = locked.guard_mut(hash).write(hash, key.as_key(), &content, deferral_limit) {
+            if let Err(fault) = locked.guard_mut(hash).append(hash, key.as_key(), &content) {
                 result = result.and(Err(fault));
             }
             self.changes.record(key);
+        }
+        drop(locked);
+        if matches!(effects, [Effect::Flush, ..]) {
+            self.resident_trees.evict_clean();
         }
         result
     }
@@ -567,7 +519,6 @@ impl Store {
             let (old, length) = (guard.installed().generation(), guard.installed().length());
             let is_pinned = self.pins.need(guard.id().index(), old);
             let is_referenced = guard.frozen() > 0 && self.layout.may_be_referenced(old);
-            guard.discard_deferred();
             replaced.push(guard.replace(new, is_pinned));
             let (file, image) = (self.place.segment_path(guard.id(), old), self.place.image_path(guard.id(), old));
             if is_referenced {

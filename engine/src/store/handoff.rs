@@ -4,12 +4,13 @@
 //! with them and deletes the keys that the donor does not have. Versions keep their revisions, so both states end up
 //! with the same digest (S3).
 
+use super::Store;
 use super::range::PinnedCut;
 use crate::command::Stored;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Kind, PREFETCH_MAX, Place, Reading, Record, Segment, SegmentGuard};
+use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record, SegmentGuard};
 use std::ops::Range;
 
 /// A version of a key.
@@ -156,16 +157,14 @@ impl PinnedCut {
 
 /// The receiving side of a hand-off, which changes segments without executing commands.
 pub struct HandoffReceiver<'s> {
-    pub(super) place: &'s Place,
-    pub(super) segments: &'s [Segment],
+    pub(super) store: &'s Store,
 }
 
 impl HandoffReceiver<'_> {
     fn lock(&self, segment: SegmentId) -> Result<SegmentGuard<'_>, Fault> {
-        let mut guard = self.segments[segment.index()].lock(self.place)?;
-        // W3: the receiver compares the revisions in the file.
-        guard.write_back_where(|_, _| true)?;
-        Ok(guard)
+        // W3: the receiver compares the revisions in the files, and any segment may have nodes of a dirty tree.
+        self.store.write_back_all()?;
+        self.store.lock_segment(segment.index())
     }
 
     /// Stores a donor's version unless the local version is at least as new. The comparison relies on tombstones being
@@ -174,8 +173,8 @@ impl HandoffReceiver<'_> {
     /// # Errors
     /// On a full disk, nothing is changed. Also fails on corruption or an IO error.
     pub fn adopt(&self, version: &Version<'_>) -> Result<(), Fault> {
-        let hash = KeyHash::of(version.key, self.place.seed);
-        let mut guard = self.lock(hash.segment(self.place.segments))?;
+        let hash = self.store.hash(version.key);
+        let mut guard = self.lock(hash.segment(self.store.place.segments))?;
         let newest = guard.installed().newest(hash, version.key)?;
         if newest.is_some_and(|record| record.head.revision >= version.revision) {
             return Ok(());
@@ -196,8 +195,8 @@ impl HandoffReceiver<'_> {
     /// On a full disk, the remaining keys are not deleted. Also fails on corruption or an IO error.
     pub fn disown(&self, keys: &[KeyBuf], revision: Revision) -> Result<(), Fault> {
         for key in keys.iter().map(KeyBuf::as_key) {
-            let hash = KeyHash::of(key, self.place.seed);
-            let mut guard = self.lock(hash.segment(self.place.segments))?;
+            let hash = self.store.hash(key);
+            let mut guard = self.lock(hash.segment(self.store.place.segments))?;
             guard.reserve(record_len(key.name.len(), 0))?;
             guard.append(hash, key, &Content::tombstone(revision))?;
         }
@@ -209,7 +208,7 @@ impl HandoffReceiver<'_> {
     /// # Errors
     /// Fails on corruption or an IO error.
     pub fn keys_with(&self, hash: KeyHash, upto: Instance) -> Result<Vec<KeyBuf>, Fault> {
-        let guard = self.lock(hash.segment(self.place.segments))?;
+        let guard = self.lock(hash.segment(self.store.place.segments))?;
         let installed = guard.installed();
         let mut keys = Vec::new();
         for pointer in installed.pointers_with(hash)? {

@@ -20,7 +20,7 @@ impl LongNodes {
     #[inline]
     pub(super) fn record(&self, effect: &Effect) {
         match effect {
-            Effect::Put { key, value, .. } => self.note(key.as_key(), value),
+            Effect::Put { key, value, .. } => self.note(key.as_key(), value.len()),
             Effect::Delete { key } if key.space == Space::ANCHORS => {
                 if let Some(anchor) = NodeId::of(key.as_key()) {
                     self.0.lock().remove(&anchor.tree());
@@ -33,8 +33,8 @@ impl LongNodes {
 
     /// Takes note of a record, if it is a long node.
     #[inline]
-    pub(super) fn note(&self, key: Key<'_>, value: &[u8]) {
-        if value.len() >= LONG_NODE
+    pub(super) fn note(&self, key: Key<'_>, value_len: usize) {
+        if value_len >= LONG_NODE
             && let Some(node) = NodeId::of(key)
         {
             let mut trees = self.0.lock();
@@ -42,7 +42,7 @@ impl LongNodes {
                 trees.pop_first();
             }
             let longest = trees.entry(node.tree()).or_default();
-            *longest = (value.len() as u32).max(*longest);
+            *longest = (value_len as u32).max(*longest);
         }
     }
 

@@ -19,10 +19,11 @@ const MAX_KEYS: usize = 32;
 impl Store {
     /// Prefetches the memory needed by the commands that this thread will execute next.
     ///
-    /// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, and all keys after
-    /// the first 32.
+    /// Changes nothing and never waits for a lock. Skips segments that are locked or not installed, keys whose records
+    /// are behind their trees, and all keys after the first 32.
     pub fn prefetch<'p>(&self, plans: impl Iterator<Item = &'p Plan>) {
-        let keys: SmallVec<[(KeyHash, Access); MAX_KEYS]> = plans.flat_map(Plan::hashes).take(MAX_KEYS).collect();
+        let keys = plans.flat_map(Plan::hashes).take(MAX_KEYS);
+        let keys: SmallVec<[_; MAX_KEYS]> = keys.filter(|(hash, _)| !self.resident_trees.may_be_dirty(*hash)).collect();
         self.prefetch_keys(&keys);
     }
 

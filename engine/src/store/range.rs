@@ -144,7 +144,7 @@ impl Drop for PinnedCut {
 
 impl PinnedCut {
     pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
-        let corrupt = store.write_back();
+        let corrupt = store.write_back_for_pin();
         let (segments, files) =
             (store.generations().add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
         PinnedCut {

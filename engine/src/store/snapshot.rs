@@ -1,4 +1,4 @@
-//! The view of a command on collections, which holds no lock while it is evaluated.
+//! The view of a command with private trees, which holds no lock while it is evaluated.
 //!
 //! The nodes of a tree are in segments that are not known in advance, so locking them on top of the footprint could
 //! deadlock. Instead, the command takes a snapshot of its footprint's records, releases their locks, and locks each
@@ -12,7 +12,7 @@
 use super::Store;
 use crate::command::{EvaluationSettings, Footprint, Order, Plan, Range, Stored, View, Walk};
 use crate::error::Fault;
-use crate::key::{Key, KeyHash, Space, ValueType};
+use crate::key::{Key, KeyHash, Space};
 use crate::position::Revision;
 use crate::segment::{Pointer, SegmentFile};
 use smallvec::SmallVec;
@@ -25,19 +25,25 @@ const MAX_ATTEMPTS: usize = 3;
 struct Held<'c> {
     key: Key<'c>,
     revision: Revision,
-    source: Source,
-}
-
-enum Source {
     /// The handle keeps the record from being updated in place.
-    Record { file: SegmentFile, pointer: Pointer, is_verified: Cell<bool> },
-    /// A copy of a deferred version.
-    Deferred { value_type: ValueType, value: Box<[u8]>, expires_at_ms: u64 },
+    file: SegmentFile,
+    pointer: Pointer,
+    is_verified: Cell<bool>,
 }
 
-struct Snapshot<'a> {
+/// How a snapshot treats the dirty trees of its keys.
+#[derive(Clone, Copy)]
+enum DirtyTrees {
+    /// It writes them back first (W3).
+    WrittenBack,
+    /// The command has them on loan, and does not read their records.
+    Lent,
+}
+
+pub(super) struct Snapshot<'a> {
     store: &'a Store,
     plan: &'a Plan,
+    dirty_trees: DirtyTrees,
     /// In key order.
     records: OnceCell<SmallVec<[Held<'a>; 1]>>,
 }
@@ -78,7 +84,27 @@ pub(crate) fn view_of<'a>(store: &'a Store, plan: &'a Plan) -> impl View + 'a {
 
 impl<'a> Snapshot<'a> {
     fn new(store: &'a Store, plan: &'a Plan) -> Snapshot<'a> {
-        Snapshot { store, plan, records: OnceCell::new() }
+        Snapshot { store, plan, dirty_trees: DirtyTrees::WrittenBack, records: OnceCell::new() }
+    }
+
+    /// Returns the snapshot for a command that has locked the stripes of its keys.
+    #[inline]
+    pub(super) fn beside_loans(store: &'a Store, plan: &'a Plan) -> Snapshot<'a> {
+        Snapshot { store, plan, dirty_trees: DirtyTrees::Lent, records: OnceCell::new() }
+    }
+
+    /// Returns the revision of a key's newest record, which may be a tombstone.
+    pub(super) fn revision(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Revision>, Fault> {
+        // A single key has no others to be consistent with.
+        if self.plan.key_count() == 1 {
+            return self.store.lock_segment_of(hash)?.revision(hash, key);
+        }
+        Ok(self.find(key)?.map(|held| held.revision))
+    }
+
+    fn find(&self, key: Key<'_>) -> Result<Option<&Held<'a>>, Fault> {
+        let records = self.records()?;
+        Ok(records.binary_search_by_key(&key, |held| held.key).ok().map(|index| &records[index]))
     }
 
     /// Returns the records of the footprint as they were at the first call.
@@ -87,21 +113,19 @@ impl<'a> Snapshot<'a> {
             return Ok(records);
         }
         let Snapshot { store, plan, .. } = *self;
-        let locked = store.lock_for(plan)?;
+        let locked = match self.dirty_trees {
+            DirtyTrees::WrittenBack => store.lock_for(plan)?,
+            DirtyTrees::Lent => store.lock_segments_of_keys(plan)?,
+        };
         let mut keys: SmallVec<[(Key<'a>, KeyHash); 2]> = plan.keys().map(|it| (it.key, it.hash)).collect();
         let mut records = SmallVec::new();
         keys.sort_unstable();
         keys.dedup();
         for (key, hash) in keys {
-            let (guard, installed) = (locked.guard(hash), locked.guard(hash).installed());
-            if let Some(Stored { value_type, value, revision, expires_at_ms }) = guard.deferred(hash, key) {
-                let source = Source::Deferred { value_type, value: value.into(), expires_at_ms };
-                records.push(Held { key, revision, source });
-            } else if let Some((record, file)) =
-                installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?)))
-            {
-                let source = Source::Record { file, pointer: record.pointer, is_verified: Cell::new(false) };
-                records.push(Held { key, revision: record.head.revision, source });
+            let installed = locked.guard(hash).installed();
+            if let Some((record, file)) = installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?))) {
+                let (revision, pointer) = (record.head.revision, record.pointer);
+                records.push(Held { key, revision, file, pointer, is_verified: Cell::new(false) });
             }
         }
         Ok(self.records.get_or_init(|| records))
@@ -122,25 +146,16 @@ impl View for Snapshot<'_> {
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        let records = self.records()?;
-        let Ok(index) = records.binary_search_by_key(&key, |held| held.key) else { return Ok(None) };
-        let Held { revision, ref source, .. } = records[index];
-        match *source {
-            Source::Deferred { value_type, ref value, expires_at_ms } => {
-                Ok(Some(Stored { value_type, value, revision, expires_at_ms }))
-            }
-            Source::Record { ref file, pointer, ref is_verified } => {
-                let record = file.follow(pointer)?;
-                // A failed check aborts the command.
-                if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
-            }
-        }
+        let Some(Held { file, pointer, is_verified, .. }) = self.find(key)? else { return Ok(None) };
+        let record = file.follow(*pointer)?;
+        // A failed check aborts the command.
+        if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
         self.store.read(key, 0, |stored| {
             if let Some(stored) = stored {
-                self.store.long_nodes.note(key, stored.value);
+                self.store.long_nodes.note(key, stored.value.len());
                 visit(stored);
             }
         })

@@ -76,9 +76,6 @@ impl View for Locked<'_> {
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         let hash = self.hash(key);
         let guard = self.guard(hash);
-        if let Some(deferred) = guard.deferred(hash, key) {
-            return Ok(Some(deferred));
-        }
         // Recording the value before verifying it is safe: a failed check aborts the command.
         guard.installed().stored_unless(hash, key, |record| {
             record.head.value_len >= LONG_VALUE && !self.checked.borrow_mut().insert((guard.id(), record.offset()))

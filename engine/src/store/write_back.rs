@@ -1,53 +1,156 @@
-//! Bounds the versions that the segments [defer](crate::segment::deferred), and writes them back.
+//! Writes dirty trees back to the segments, and bounds how much is dirty. Until then, the WAL is their durable copy.
+//!
+//! - **W1.** A dirty tree has a stored head with the same type, expiry and tree id. Creation, deletion and any change
+//!   of those are written at once, so the counts of keys and the search for expired keys need no write-back.
+//! - **W2.** The segments hold disk space for all dirty records (S4), so a write-back cannot find the disk full.
+//! - **W3.** Whatever reads a collection's records, or replaces its head, begins with a write-back: a command with a
+//!   private tree, a cut, a pin, a walk over a range, and a hand-off's receiver. At any other time, a write-back
+//!   changes nothing that a command can observe.
 //!
 //! ```text
 //! usual limit --prepare_cut--> low limit: commands and further calls write back in slices --cut--> usual limit
 //! ```
 
 use super::Store;
+use super::resident::{Resident, StripeGuard};
+use crate::command::DirtyRecord;
 use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
-use crate::key::SegmentId;
-use std::sync::atomic::{AtomicU64, Ordering};
+use crate::key::{Key, KeyHash, SegmentId};
+use crate::segment::Content;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// The bytes that all segments together may defer, before scaling to the memory budget. A pin, or a cut that was not
-/// prepared, writes them back at once, while other writes wait. Four times as much saves no measurable CPU time.
-const MAX_DEFERRED_LEN: usize = 4 << 20;
-/// The most for one segment. A command that exceeds it writes back half as much.
-const MAX_PER_SEGMENT: u64 = 256 << 10;
-/// Before a cut, the limit is one part in this many.
-const PART_BEFORE_CUT: u64 = 4;
-/// [`Store::prepare_cut`] returns after about this many bytes.
-const SLICE_LEN: u64 = 512 << 10;
+/// The most dirty bytes. A pin, or a cut that was not prepared, writes them back at once, while other writes wait.
+const MAX_DIRTY_LEN: usize = 32 << 20;
+/// Dirty records may have one part in this many of the trees' memory. In memory they take up to twice as much.
+const DIRTY_PART: usize = 4;
+/// The most dirty bytes before a cut.
+const DIRTY_LEN_BEFORE_CUT: u64 = 1 << 20;
+/// [`Store::prepare_cut`] writes back about this many bytes.
+const SLICE_LEN: u64 = 1 << 20;
+/// Beyond the limit, a command writes back this many times the bytes that it has made dirty.
+const REPAYMENT_FACTOR: u64 = 4;
 
-/// The bytes that one segment may defer.
-pub(super) struct DeferralLimit {
-    usual: u64,
-    current: AtomicU64,
+/// The state of writing back.
+pub(super) struct WriteBack {
+    /// The most dirty bytes, and whether a cut is expected, which lowers that limit.
+    max_dirty_len: AtomicU64,
+    is_cut_near: AtomicBool,
+    /// The stripe at which the next slice begins.
+    next_stripe: AtomicUsize,
+    /// The bytes that commands have made dirty since the start.
+    dirtied: AtomicU64,
 }
 
-impl DeferralLimit {
-    pub(super) fn new(segments: usize) -> DeferralLimit {
-        let share = MemoryBudget::of_process().scale(MAX_DEFERRED_LEN) / segments.max(1);
-        let usual = MAX_PER_SEGMENT.min(share as u64);
-        DeferralLimit { usual, current: AtomicU64::new(usual) }
+impl WriteBack {
+    pub(super) fn new(memory: MemoryBudget) -> WriteBack {
+        let (is_cut_near, next_stripe, dirtied) = Default::default();
+        WriteBack { max_dirty_len: AtomicU64::new(max_dirty_len(memory)), is_cut_near, next_stripe, dirtied }
     }
 
-    #[inline]
-    pub(super) fn get(&self) -> u64 {
-        self.current.load(Ordering::Relaxed)
+    pub(super) fn dirtied(&self) -> u64 {
+        self.dirtied.load(Ordering::Relaxed)
     }
 
-    fn set(&self, limit: u64) {
-        self.current.store(limit, Ordering::Relaxed);
+    fn limit(&self) -> u64 {
+        let usual = self.max_dirty_len.load(Ordering::Relaxed);
+        if self.is_cut_near.load(Ordering::Relaxed) { usual.min(DIRTY_LEN_BEFORE_CUT) } else { usual }
     }
+}
+
+fn max_dirty_len(memory: MemoryBudget) -> u64 {
+    (memory.max_resident_trees() / DIRTY_PART).min(MAX_DIRTY_LEN) as u64
+}
+
+fn content_of<'r>(record: &DirtyRecord<'r>) -> Content<'r> {
+    let &DirtyRecord { value, value_type, revision, expires_at_ms, .. } = record;
+    Content { value, value_type, revision, expires_at_ms }
 }
 
 impl Store {
-    /// Returns the bytes of the records that are only in memory and in the WAL. Their disk space is reserved.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn deferred_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.deferred_len()).sum()
+    /// Writes back about `len` bytes of a tree.
+    fn write_back_tree(&self, stripe: &StripeGuard<'_>, resident: &Resident, len: u64) -> Result<(), Fault> {
+        let result = resident.tree.borrow_mut().write_back(len, &mut |record| {
+            let hash = self.hash(record.key);
+            self.lock_segment_of(hash)?.write_held(hash, record.key, &content_of(&record), record.held)
+        });
+        stripe.account(resident);
+        result
+    }
+
+    /// Writes back a key's tree, if it has a dirty one. The stripe must be that of the key.
+    pub(super) fn write_back_in(&self, stripe: &StripeGuard<'_>, hash: KeyHash, key: Key<'_>) -> Result<(), Fault> {
+        let dirty = stripe.find(hash, key).filter(|resident| resident.is_dirty());
+        dirty.map_or(Ok(()), |resident| self.write_back_tree(stripe, resident, u64::MAX))
+    }
+
+    /// Writes back all trees of a stripe.
+    pub(super) fn write_back_stripe(&self, stripe: &StripeGuard<'_>) -> Result<(), Fault> {
+        std::iter::from_fn(|| stripe.oldest_dirty()).try_for_each(|it| self.write_back_tree(stripe, it, u64::MAX))
+    }
+
+    /// Writes back all trees. Commands that are in flight may make some dirty again.
+    ///
+    /// # Errors
+    /// A record that must be replaced is corrupt. The version that should replace it stays dirty.
+    pub(crate) fn write_back_all(&self) -> Result<(), Fault> {
+        if self.resident_trees.dirty_len() == 0 {
+            return Ok(());
+        }
+        let mut numbers = self.resident_trees.dirty_stripes(0);
+        numbers.try_for_each(|number| self.write_back_stripe(&self.resident_trees.lock_stripe(number)))
+    }
+
+    /// Writes back all trees for a pin. Returns the segments whose heads stay outdated because of corruption.
+    pub(super) fn write_back_for_pin(&self) -> Vec<(SegmentId, Fault)> {
+        let mut failures = Vec::new();
+        if self.write_back_all().is_err() {
+            for stripe in self.resident_trees.dirty_stripes(0).map(|number| self.resident_trees.lock_stripe(number)) {
+                for resident in stripe.all_dirty() {
+                    let segment = self.hash(resident.tree.borrow().owner().as_key()).segment(self.place.segments);
+                    failures.extend(self.write_back_tree(&stripe, resident, u64::MAX).err().map(|it| (segment, it)));
+                }
+            }
+        }
+        failures
+    }
+
+    /// Writes back all trees for a cut.
+    pub(crate) fn write_back_for_cut(&self) -> Result<(), Fault> {
+        self.write_back.is_cut_near.store(false, Ordering::Relaxed);
+        self.write_back_all()
+    }
+
+    /// Writes back about `len` bytes. It takes the stripes in turn, and in each the trees that have been dirty longest.
+    fn write_back_slice(&self, mut len: u64) -> Result<(), Fault> {
+        let next_stripe = &self.write_back.next_stripe;
+        for number in self.resident_trees.dirty_stripes(next_stripe.load(Ordering::Relaxed)) {
+            next_stripe.store(number, Ordering::Relaxed);
+            let stripe = self.resident_trees.lock_stripe(number);
+            while let Some(resident) = stripe.oldest_dirty() {
+                let held = resident.tree.borrow().held();
+                self.write_back_tree(&stripe, resident, len)?;
+                len = len.saturating_sub(held);
+                if len == 0 {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the bytes that a command has made dirty, and writes back more than that if the total is over its limit.
+    /// No stripe may be locked.
+    #[inline]
+    pub(super) fn pay_for_dirtying(&self, len: u64) -> Result<(), Fault> {
+        if len == 0 {
+            return Ok(());
+        }
+        self.write_back.dirtied.fetch_add(len, Ordering::Relaxed);
+        if self.resident_trees.dirty_len() <= self.write_back.limit() {
+            return Ok(());
+        }
+        self.write_back_slice(REPAYMENT_FACTOR * len.max(1 << 10))
     }
 
     /// Announces a cut, and writes back one slice of what that would have to. Returns whether little is left, which
@@ -56,59 +159,59 @@ impl Store {
     /// # Errors
     /// Fails on corruption.
     pub fn prepare_cut(&self) -> Result<bool, Fault> {
-        let (limit, mut written) = (self.deferral_limit.usual / PART_BEFORE_CUT, 0);
-        self.deferral_limit.set(limit);
-        for segment in self.segments.iter().filter(|segment| segment.deferred_len() > limit) {
-            if written >= SLICE_LEN {
-                return Ok(false);
-            }
-            written += segment.deferred_len();
-            segment.lock(&self.place)?.write_back_beyond(limit)?;
+        self.write_back.is_cut_near.store(true, Ordering::Relaxed);
+        let excess = self.resident_trees.dirty_len().saturating_sub(DIRTY_LEN_BEFORE_CUT);
+        if excess > 0 {
+            self.write_back_slice(excess.min(SLICE_LEN))?;
         }
-        Ok(true)
+        Ok(excess <= SLICE_LEN)
     }
 
-    /// Writes back everything for a cut (W3).
-    pub(crate) fn write_back_for_cut(&self) -> Result<(), Fault> {
-        self.deferral_limit.set(self.deferral_limit.usual);
-        self.write_back().into_iter().next().map_or(Ok(()), |(_, fault)| Err(fault))
+    /// Returns the digest that each segment would have in a cut (S3), without changing anything. No command may be in
+    /// flight.
+    ///
+    /// # Errors
+    /// Fails on corruption.
+    pub fn digests(&self) -> Result<Vec<u64>, Fault> {
+        let mut digests: Vec<u64> = self.segments.iter().map(|segment| segment.cut().totals.digest).collect();
+        for stripe in self.resident_trees.dirty_stripes(0).map(|number| self.resident_trees.lock_stripe(number)) {
+            for resident in stripe.all_dirty() {
+                resident.tree.borrow().for_each_dirty(&mut |record| {
+                    let hash = self.hash(record.key);
+                    let guard = self.lock_segment_of(hash)?;
+                    let digest = &mut digests[guard.id().index()];
+                    *digest = digest.wrapping_add(guard.digest_change(hash, record.key, &content_of(&record))?);
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(digests)
     }
 
-    /// Writes back every segment, and returns those in which that has failed. Locks no segment that defers nothing.
-    pub(super) fn write_back(&self) -> Vec<(SegmentId, Fault)> {
-        let segments = self.segments.iter().filter(|segment| segment.deferred_len() > 0);
-        let failures = segments.filter_map(|segment| {
-            let result = segment.lock(&self.place).and_then(|mut guard| guard.write_back_where(|_, _| true));
-            result.err().map(|fault| (segment.id(), fault))
-        });
-        failures.collect()
+    /// Limits the resident trees as in a process with this much memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_memory_budget(&self, memory: MemoryBudget) {
+        self.write_back.max_dirty_len.store(max_dirty_len(memory), Ordering::Relaxed);
+        self.resident_trees.set_max_memory(memory.max_resident_trees());
     }
 
-    /// Returns the digest that each segment would have in a cut (S3), without changing anything.
-    pub fn digests(&self) -> Vec<u64> {
-        let guards =
-            self.segments.iter().map(|it| (it, (it.deferred_len() > 0).then(|| it.lock_installed()).flatten()));
-        guards.map(|(segment, guard)| guard.map_or(segment.cut().totals.digest, |guard| guard.digest())).collect()
-    }
-
-    /// Does what `random` selects, none of which a command may notice: writes back some or all versions, changes their
-    /// limit, or evicts the resident trees.
+    /// Does what `random` selects, none of which a command may notice: writes back some or all dirty records, evicts
+    /// some or all of what is clean, or changes the limit of either. Choice 0 writes back all, and 1 evicts all.
     ///
     /// # Errors
     /// Fails on corruption.
     #[cfg(any(test, feature = "testing"))]
     pub fn disturb(&self, random: u64) -> Result<(), Fault> {
-        let (choice, random) = (random % 8, random / 8);
+        let (choice, random, trees) = (random % 8, random / 8, &self.resident_trees);
         match choice {
-            0 => return self.write_back_for_cut(),
-            1 => self.resident_trees.clear(),
-            2 => self.deferral_limit.set(random % 1024),
-            3 => self.deferral_limit.set(self.deferral_limit.usual),
-            4 => self.resident_trees.evict_leaves(),
+            0 => self.write_back_for_cut()?,
+            1 => trees.evict_clean(),
+            2 => self.write_back.max_dirty_len.store(random % 8192, Ordering::Relaxed),
+            3 => trees.set_max_memory(random as usize % 32768),
+            4 => self.set_memory_budget(MemoryBudget::of_process()),
             _ => {
-                if let Some(mut guard) = self.segments[random as usize % self.segments.len()].lock_installed() {
-                    guard.write_back_where(|_, revision| (revision.get() ^ random >> 16).is_multiple_of(2))?;
-                }
+                self.write_back.next_stripe.store(random as usize >> 12, Ordering::Relaxed);
+                self.write_back_slice(1 + random % 1024)?;
             }
         }
         Ok(())

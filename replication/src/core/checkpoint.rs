@@ -42,7 +42,7 @@ use std::time::Duration;
 const FRAMES_DUE: u64 = 1;
 const FRAMES_FULL: u64 = 4;
 const FRAMES_UNSAVED: u64 = 6;
-/// The parts of a checkpoint interval. Deferred versions are written back during the last one.
+/// The parts of a checkpoint interval. Dirty trees are written back during the last one.
 const EIGHTHS: u64 = 8;
 /// The bytes of work that a batch counts for at least. It must be located and scheduled at startup, however small.
 const BATCH_WORK: u64 = 2 << 10;

@@ -10,7 +10,7 @@
 
 use crate::batch::LocalCommand;
 use crate::parallelizer::pool::{Done, Options, OwnedWork, Pool, TimeSlices};
-use crate::parallelizer::work::{Consecutive, Executor};
+use crate::parallelizer::work::Executor;
 use skink_engine::command::Context;
 use skink_engine::command::{CommandError, Corruption, Plan, Reply};
 use skink_engine::engine::Engine;
@@ -78,13 +78,6 @@ impl Executor for OnEngine {
             }
             result => result,
         }
-    }
-
-    fn execute_run(&self, commands: Consecutive<'_>, time_ms: u64) -> Result<Vec<Reply>, Fault> {
-        let (all, max_value_len) = (commands.commands, self.max_value_len);
-        let commands =
-            commands.map(|(local, revision)| (&local.plan, Context { revision, now_ms: time_ms, max_value_len }));
-        self.engine.store().execute_run(commands, |at| all[at].start_lap())
     }
 
     fn prefetch(&self, commands: &[LocalCommand]) {

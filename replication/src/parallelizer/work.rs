@@ -6,6 +6,7 @@ use skink_engine::env::memory::{self, MemoryBudget, Purpose};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 /// A delivered batch.
 #[derive(Debug)]
@@ -51,23 +52,22 @@ impl Consecutive<'_> {
         executor: &dyn Executor,
         mut done: impl FnMut(Reply),
     ) -> Result<(), Fault> {
-        let (mut forms_runs, mut prefetched) = (true, 0);
+        // The end of one timed command is the start of the next, which saves a reading of the clock.
+        let (mut prefetched, mut last_end) = (0, None);
         loop {
-            if forms_runs && self.commands.len() > 1 {
-                match executor.execute_run(self.clone(), time_ms) {
-                    Ok(replies) => self.by_ref().take(replies.len()).zip(replies).for_each(|(_, reply)| done(reply)),
-                    // Single commands may still fit on the disk.
-                    Err(fault) if fault.is_transient() => forms_runs = false,
-                    Err(fault) => return Err(fault),
-                }
-            }
             if prefetched == 0 {
                 prefetched = self.commands.len().min(PREFETCH_COUNT);
                 executor.prefetch(&self.commands[..prefetched]);
             }
             let Some((local, revision)) = self.next() else { return Ok(()) };
-            let _lap = local.start_lap();
-            done(executor.execute(&local.plan, revision, time_ms)?);
+            let timing = local.stopwatch.as_ref().map(|stopwatch| (stopwatch, last_end.unwrap_or_else(Instant::now)));
+            let reply = executor.execute(&local.plan, revision, time_ms);
+            last_end = timing.map(|(stopwatch, began)| {
+                let end = Instant::now();
+                stopwatch.add(end - began);
+                end
+            });
+            done(reply?);
             prefetched -= 1;
         }
     }
@@ -80,15 +80,6 @@ pub trait Executor: Sync {
     /// # Errors
     /// A storage fault. The caller must stop.
     fn execute(&self, plan: &Plan, revision: Revision, time_ms: u64) -> Result<Reply, Fault>;
-
-    /// Executes none or more of the next commands as a [run](skink_engine::engine::Store::execute_run), and returns
-    /// their replies.
-    ///
-    /// # Errors
-    /// A storage fault. None of the commands has been executed.
-    fn execute_run(&self, _commands: Consecutive<'_>, _time_ms: u64) -> Result<Vec<Reply>, Fault> {
-        Ok(Vec::new())
-    }
 
     /// Prefetches the data for commands that are about to be executed.
     fn prefetch(&self, _commands: &[LocalCommand]) {}

@@ -174,7 +174,7 @@ impl<'a> Replay<'a> {
 
     /// Compares the state with a mark, if the replay is exactly there.
     fn check(&self, mark: Mark) -> Result<(), Fault> {
-        let digest = self.engine.store().digests().into_iter().fold(0, u64::wrapping_add);
+        let digest = self.engine.store().digests()?.into_iter().fold(0, u64::wrapping_add);
         match mark.digest {
             Some(expected) if mark.instance == self.instance && expected != digest => Err(Fault::Refused(format!(
                 "the replayed state after instance {} differs from the one that was recorded there; the source mixes \

@@ -92,7 +92,7 @@ pub struct Lap<'a> {
 
 impl Drop for Lap<'_> {
     fn drop(&mut self) {
-        self.stopwatch.total_us.fetch_add(rounded_micros(self.began.elapsed()), Ordering::Relaxed);
+        self.stopwatch.add(self.began.elapsed());
     }
 }
 
@@ -101,6 +101,23 @@ impl Stopwatch {
     #[must_use]
     pub fn start(&self) -> Lap<'_> {
         Lap { stopwatch: self, began: Instant::now() }
+    }
+
+    /// Adds a time that the caller has measured.
+    #[inline]
+    pub fn add(&self, time: Duration) {
+        if let us @ 1.. = rounded_micros(time) {
+            self.total_us.fetch_add(us, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns it with a total of zero, unless a clone of it still exists. That saves an allocation.
+    #[inline]
+    pub fn recycle(self) -> Option<Stopwatch> {
+        (Arc::strong_count(&self.total_us) == 1).then(|| {
+            self.total_us.store(0, Ordering::Relaxed);
+            self
+        })
     }
 
     /// Returns the total.

@@ -27,11 +27,14 @@ pub(crate) fn capture(spec: &CommandSpec, arguments: &[Bytes], out: &mut Vec<u8>
     let public = public_arguments(spec, arguments);
     // The last place is for the number of omitted arguments.
     let kept = if arguments.len() > MAX_ARGUMENTS { MAX_ARGUMENTS - 1 } else { MAX_ARGUMENTS };
-    for (position, argument) in arguments.iter().take(kept).enumerate() {
-        let argument: &[u8] = if position < public { argument } else { REDACTED };
+    let kept = &arguments[..kept.min(arguments.len())];
+    let (public, secret) = kept.split_at(public.min(kept.len()));
+    let mut append = |argument: &[u8]| {
         out.extend_from_slice(&(argument.len() as u32).to_ne_bytes());
         out.extend_from_slice(&argument[..argument.len().min(MAX_ARGUMENT_LEN)]);
-    }
+    };
+    public.iter().for_each(|argument| append(argument));
+    secret.iter().for_each(|_| append(REDACTED));
 }
 
 /// Returns how many leading arguments cannot be a password.

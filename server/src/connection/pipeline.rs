@@ -169,7 +169,10 @@ impl Pipeline {
         if is_last && self.operation.is_none() && self.deferred.is_none() && !self.output.is_blocking() {
             self.calls.place(self.queue.len());
         }
-        self.account(reply_start);
+        // A step that has only queued a request has completed none.
+        if self.output.len() > reply_start || self.queue.is_empty() {
+            self.account(reply_start);
+        }
     }
 
     fn account(&mut self, reply_start: usize) {
@@ -447,7 +450,7 @@ impl Pipeline {
     /// Sends a small write through the replicated log.
     #[inline]
     pub(super) fn submit_small_write(&mut self, plan: Plan, shape: Shape, write: SmallWrite) {
-        let (bytes, stopwatch) = (plan.size(), plan.command().reaches_nodes().then(|| self.calls.stopwatch()));
+        let (bytes, stopwatch) = (plan.size(), plan.reaches_nodes().then(|| self.calls.stopwatch()));
         self.enqueue(Entry::Logged { shape, bytes, access: Access::Write, is_take: false }, bytes);
         self.context
             .proxy
@@ -503,8 +506,7 @@ impl Pipeline {
         let is_take = matches!(plan.command().action, Action::Delivery(DeliveryCommand::Take { .. }));
         self.enqueue(Entry::Logged { shape, bytes, access, is_take }, bytes);
         // What a command does to a collection cannot be foreseen. Short strings are not worth two clock reads.
-        let may_be_slow =
-            plan.command().reaches_nodes() || bytes >= MIN_TIMED_BYTES || plan.footprint() == Footprint::Everything;
+        let may_be_slow = plan.reaches_nodes() || bytes >= MIN_TIMED_BYTES || plan.footprint() == Footprint::Everything;
         let submission = Submission::new(plan, bytes, funding).observed_by(observer);
         self.context.proxy.submit(submission.timed_by(may_be_slow.then(|| self.calls.stopwatch())), &self.mailbox);
     }

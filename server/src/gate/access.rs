@@ -164,7 +164,7 @@ impl Caller<'_> {
         let (len, max) = (arrival.longest_argument, self.server.max_value_len());
         let is_alone = matches!(self.origin, Origin::Connection { transaction: None, .. });
         match &arrival.request {
-            Ok(Request::Execute { command, .. }) if len > max && (!is_alone || command.command().reaches_nodes()) => {
+            Ok(Request::Execute { command, .. }) if len > max && (!is_alone || command.reaches_nodes()) => {
                 Err(Rejection::Limit(CommandError::ValueTooLong { len: len as u64, max }))
             }
             _ => Ok(()),

@@ -4,6 +4,7 @@ use super::error::invalid;
 use super::{CommandSpec, RequestError};
 use crate::resp::{Arguments, parse_integer};
 use bytes::Bytes;
+use skink_engine::command::family::collection::Items;
 use skink_engine::command::family::keyspace::TimeForm;
 use skink_engine::command::{Condition, Expiry};
 use skink_engine::key::Space;
@@ -76,12 +77,14 @@ impl ArgumentReader {
     }
 
     /// Returns all remaining arguments in pairs, or fails if one is left over.
-    pub(super) fn pairs(mut self) -> Result<Vec<(Bytes, Bytes)>, RequestError> {
+    pub(super) fn pairs(mut self) -> Result<Items<(Bytes, Bytes)>, RequestError> {
         if self.len() % 2 == 1 {
             return Err(self.wrong_arity());
         }
-        let mut pairs = Vec::with_capacity(self.len() / 2);
-        pairs.extend(std::iter::from_fn(|| self.next().zip(self.next())));
+        let mut pairs = Items::with_capacity(self.len() / 2);
+        while let (Some(first), Some(second)) = (self.next(), self.next()) {
+            pairs.push((first, second));
+        }
         Ok(pairs)
     }
 
@@ -125,6 +128,14 @@ impl ArgumentReader {
     /// Returns all remaining arguments.
     pub(super) fn all(self) -> Vec<Bytes> {
         self.rest.collect()
+    }
+
+    /// Like [`ArgumentReader::all`], for what a command adds to a collection.
+    pub(super) fn items(mut self) -> Items<Bytes> {
+        match self.len() {
+            1 => Items::from_buf([self.next().expect("one argument remains")]),
+            _ => Items::from_vec(self.all()),
+        }
     }
 }
 

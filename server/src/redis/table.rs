@@ -9,6 +9,7 @@ use super::key_specs::{KeySpec, NONE, READS_ONE_KEY, WRITES_ONE_KEY};
 use super::rules::{ON_KEYS, REPORT, Rules, SCRIPT_CALL};
 use super::{ConnectionRequest, Request, RequestError, command_info};
 use crate::resp::Arguments;
+use rustc_hash::FxHashMap;
 use std::sync::LazyLock;
 
 /// A command's metadata and parser.
@@ -266,12 +267,9 @@ impl CommandSpec {
 
     /// Returns a number that is unique to this command and less than the length of [`with_subcommands`].
     pub fn index(&self) -> usize {
-        static FINGERPRINTS: LazyLock<Vec<u64>> = LazyLock::new(|| {
-            let mut all: Vec<u64> = with_subcommands().map(|spec| spec.fingerprint).collect();
-            all.sort_unstable();
-            all
-        });
-        FINGERPRINTS.partition_point(|other| *other < self.fingerprint)
+        static INDEXES: LazyLock<FxHashMap<u64, usize>> =
+            LazyLock::new(|| with_subcommands().map(|spec| spec.fingerprint).zip(0..).collect());
+        INDEXES[&self.fingerprint]
     }
 
     /// Sets the ACL categories, given without `@`.

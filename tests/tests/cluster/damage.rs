@@ -2,6 +2,7 @@
 //!
 //! This file has what the tests share: a cluster with keys that never change, its supervisor, and its readers.
 
+mod limited_memory;
 mod matrix;
 mod segments;
 

@@ -144,7 +144,7 @@ mod tests {
         };
         let on_queue = |operation| Command::from(ListCommand::One { key: "queue".into(), operation });
         let jobs: [Bytes; 4] = [vec![0; 100_000].into(), "a".into(), "b".into(), "c".into()];
-        run(on_queue(ListOperation::Push { side: Side::Left, elements: jobs.to_vec(), only_if_exists: false }));
+        run(on_queue(ListOperation::Push { side: Side::Left, elements: jobs.to_vec().into(), only_if_exists: false }));
         for slot in [0, 2, 3, 1].map(|number| DeliverySlot([number; 16])) {
             let (keys, is_kept) = (vec!["queue".into()], vec![true]);
             run(DeliveryCommand::Take { keys, is_kept, side: Side::Right, slot, names_key: false }.into());

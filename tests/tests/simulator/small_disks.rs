@@ -130,7 +130,8 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
         70..74 => KeyspaceCommand::Copy { source, destination: long, database: None, replace: true }.into(),
         74..78 => KeyspaceCommand::Delete { keys: vec![source] }.into(),
         78..84 => {
-            let operation = ListOperation::Push { side: Side::Left, elements: vec![value(500)], only_if_exists: false };
+            let operation =
+                ListOperation::Push { side: Side::Left, elements: vec![value(500)].into(), only_if_exists: false };
             ListCommand::One { key: list, operation }.into()
         }
         84..88 => {

@@ -104,7 +104,7 @@ impl World {
         o4::check_sent(&envelope.message, &self.machines[at], self.reference.barriers())
     }
 
-    /// Writes back deferred versions and evicts resident trees, at other moments at each replica.
+    /// Writes back and evicts resident trees, at other moments at each replica.
     fn disturb_store(&mut self, at: usize) -> Result<(), Fault> {
         let Some(process) = &self.machines[at].process else { return Ok(()) };
         if self.random.timing.below(16) > 0 {
@@ -137,7 +137,12 @@ impl World {
         if process.node.is_full() || !has_moved || !process.node.is_in_order() {
             return Ok(Ok(()));
         }
-        let digests = process.engine.store().digests();
+        let digests = match process.engine.store().digests() {
+            Ok(digests) => digests,
+            // The replica must find the damage by itself.
+            Err(Fault::Corrupt { .. }) if self.plan.damages_segments => return Ok(Ok(())),
+            Err(fault) => return Ok(Err(fault)),
+        };
         self.hash.add((at, &digests));
         self.checkers.states.check(at, executed, digests)?;
         if self.random.timing.below(150) == 0 { self.look_at_every_key(at) } else { Ok(Ok(())) }

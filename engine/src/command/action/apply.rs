@@ -14,8 +14,8 @@ use crate::command::reply::{CommandError, Reply};
 use crate::command::sizes::MAX_KEY_LEN;
 use serde::{Deserialize, Serialize};
 
-/// The work of writing one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
-const WORK_PER_RECORD: u64 = 3000;
+/// The work of decoding one record. It makes a checkpoint follow soon, so that recovery rarely replays a large call.
+const WORK_PER_RECORD: u64 = 2200;
 
 /// What evaluating a guarded transaction would produce, so that the leader need not do so a second time.
 #[derive(Debug, PartialEq)]

@@ -34,7 +34,11 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
 }
 
 /// Decodes key-value pairs in the same way.
-pub(in crate::command) fn entries<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(Bytes, Bytes)>, D::Error> {
+pub(in crate::command) fn entries<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromIterator<(Bytes, Bytes)>,
+{
     #[derive(Deserialize)]
     struct Part(#[serde(deserialize_with = "bytes")] Bytes);
     let entries = Vec::<(Part, Part)>::deserialize(deserializer)?;

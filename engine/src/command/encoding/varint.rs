@@ -2,6 +2,21 @@
 
 use std::ops::Range;
 
+/// The most bytes that a number takes.
+pub(in crate::command) const MAX_LEN: usize = 10;
+
+/// Encodes a number into the start of `out`, which must be long enough, and returns that part.
+#[inline(always)]
+pub(in crate::command) fn encode(mut number: u64, out: &mut [u8]) -> &[u8] {
+    let mut at = 0;
+    while number >= 0x80 {
+        out[at] = number as u8 | 0x80;
+        (number, at) = (number >> 7, at + 1);
+    }
+    out[at] = number as u8;
+    &out[..=at]
+}
+
 #[inline]
 pub(in crate::command) fn put(out: &mut impl Extend<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -15,6 +30,27 @@ pub(in crate::command) fn put(out: &mut impl Extend<u8>, mut number: u64) {
 pub(in crate::command) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+/// Returns the bytes that a number takes.
+#[inline]
+pub(in crate::command) fn len(number: u64) -> usize {
+    if number < 0x80 { 1 } else { number.ilog2() as usize / 7 + 1 }
+}
+
+/// Returns the bytes that a byte string takes with its length.
+#[inline]
+pub(in crate::command) fn len_with_prefix(bytes: &[u8]) -> usize {
+    len(bytes.len() as u64) + bytes.len()
+}
+
+/// Writes a byte string with its length to the start of `out`, which must be long enough. Returns the rest of `out`.
+#[inline(always)]
+pub(in crate::command) fn write_bytes<'o>(out: &'o mut [u8], bytes: &[u8]) -> &'o mut [u8] {
+    let prefix_len = encode(bytes.len() as u64, out).len();
+    let (copy, rest) = out[prefix_len..].split_at_mut(bytes.len());
+    copy.copy_from_slice(bytes);
+    rest
 }
 
 /// Removes a number from the start of `input`. Returns `None` if it is incomplete or too long.

@@ -12,6 +12,9 @@ use crate::key::RECORD_HEAD_LEN;
 /// Which limits apply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command) enum Allowance {
+    /// So little of everything that the command may hold the locks of resident trees. It takes a few milliseconds at
+    /// most. One that needs more is evaluated again with another allowance.
+    Brief,
     Standard,
     /// More work, for removing a long range of elements. Each can be removed only once, so this cannot be repeated.
     LongRemoval,
@@ -53,6 +56,12 @@ impl Budget {
         Budget { claimed: Some(0), ..Budget::new(max_value_len) }
     }
 
+    /// Returns a budget with [`Allowance::Brief`].
+    #[inline]
+    pub(in crate::command) fn brief(max_value_len: usize) -> Budget {
+        Budget { allowance: Allowance::Brief, ..Budget::new(max_value_len) }
+    }
+
     /// Returns a [local](Budget::local) budget with [`Allowance::LargeRead`].
     pub(in crate::command) fn large_read(max_value_len: usize) -> Budget {
         Budget { allowance: Allowance::LargeRead, ..Budget::local(max_value_len) }
@@ -74,7 +83,9 @@ impl Budget {
     }
 
     pub(in crate::command) fn allow(&mut self, allowance: Allowance) {
-        self.allowance = self.allowance.max(allowance);
+        if self.allowance != Allowance::Brief {
+            self.allowance = self.allowance.max(allowance);
+        }
     }
 
     /// Returns whether the command may name any number of keys.
@@ -91,6 +102,9 @@ impl Budget {
     }
 
     fn check(&mut self, limit: Limit) -> Result<(), CommandError> {
+        if self.allowance == Allowance::Brief {
+            return Err(CommandError::OverLimit { limit, max: CLAIM_STEP as u64 });
+        }
         if self.spent(limit) > limit.max(self.max_value_len) {
             self.check_allowance(limit)?;
         }

@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use super::tree::Head;
+use super::tree::{Head, Loan};
 use crate::command::range::{Order, Range};
 use crate::command::reply::{CommandError, Entry, Versioned};
 use crate::command::settings::EvaluationSettings;
@@ -108,6 +108,11 @@ pub trait View {
 
     /// Returns a key's version, even if it has expired.
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;
+
+    /// Returns a key's resident tree, if the command may use that in place of its records.
+    fn loan(&self, _key: Key<'_>) -> Option<&Loan<'_>> {
+        None
+    }
 
     /// Visits a key's version if it has one. Unlike [`View::stored`], this can reach nodes and anchors, which are
     /// outside the footprint.

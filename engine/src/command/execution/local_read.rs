@@ -4,10 +4,10 @@
 //! example, renew a lease that a local read has just reported as gone. Only the replicated log can settle this. A local
 //! read therefore returns no result if it sees a key that has expired by the clock but not yet by the log's time.
 
-use super::evaluate_claiming;
+use super::{evaluate_claiming, evaluate_in_place};
 use crate::command::evaluation::Context;
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::tree::OpenTrees;
+use crate::command::evaluation::tree::{Loan, PrivateTrees};
 use crate::command::evaluation::view::{Stored, View, Walk};
 use crate::command::plan::Plan;
 use crate::command::range::{Order, Range};
@@ -49,9 +49,26 @@ pub(crate) fn read_local(
     view: &dyn View,
     time: ReadTime,
     max_value_len: usize,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<Option<Reply>, Fault> {
     read_within(plan, view, time, max_value_len, &mut Budget::local(max_value_len), trees)
+}
+
+/// Like [`read_local`], on a view that [lends](View::loan) resident trees. Also returns `None` if the command cannot be
+/// evaluated that way.
+#[inline]
+pub(crate) fn read_in_place(
+    plan: &Plan,
+    view: &dyn View,
+    time: ReadTime,
+    max_value_len: usize,
+    trees: &mut PrivateTrees,
+) -> Result<Option<Reply>, Fault> {
+    let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
+    let context = Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len };
+    evaluate_in_place(plan, &watched, context, trees, |outcome, _| {
+        Ok((!watched.has_doubt.get()).then(|| std::mem::replace(&mut outcome.reply, Reply::Null)))
+    })
 }
 
 /// Like [`read_local`], but the memory budget bounds the reply.
@@ -70,7 +87,7 @@ fn read_within(
     time: ReadTime,
     max_value_len: usize,
     budget: &mut Budget,
-    trees: Option<&mut OpenTrees>,
+    trees: Option<&mut PrivateTrees>,
 ) -> Result<Option<Reply>, Fault> {
     let watched = ObservedView { view, time, has_doubt: Cell::new(false) };
     let context = Context { revision: Revision::ZERO, now_ms: time.now_ms, max_value_len };
@@ -104,6 +121,10 @@ impl View for ObservedView<'_> {
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
+    }
+
+    fn loan(&self, key: Key<'_>) -> Option<&Loan<'_>> {
+        self.view.loan(key).inspect(|loan| _ = self.show(loan.version()))
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {

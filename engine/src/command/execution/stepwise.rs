@@ -12,7 +12,7 @@ use super::{evaluate_part, evaluate_within};
 use crate::command::action::{Apply, Drafted, Guard, Transaction};
 use crate::command::description::WriteKind;
 use crate::command::evaluation::budget::Budget;
-use crate::command::evaluation::tree::OpenTrees;
+use crate::command::evaluation::tree::PrivateTrees;
 use crate::command::evaluation::view::View;
 use crate::command::evaluation::{Context, Effect, Effects, Outcome};
 use crate::command::family::database::Flush;
@@ -50,7 +50,7 @@ pub(crate) struct Stepwise {
     context: Context,
     /// The effects of all transactions, including the open one.
     writes: WriteSet,
-    trees: OpenTrees,
+    trees: PrivateTrees,
     /// What the commands of the open transaction have spent.
     budget: Budget,
     form: LogForm,
@@ -71,7 +71,7 @@ impl Stepwise {
         Stepwise {
             context,
             writes: WriteSet::default(),
-            trees: OpenTrees::default(),
+            trees: PrivateTrees::default(),
             budget: Budget::new(context.max_value_len),
             form: LogForm::Commands { commands: Vec::new(), results: Some(Results::default()) },
             peak_work: 0,

@@ -6,7 +6,7 @@ use crate::command::action::{Guard, Precondition, Transaction};
 use crate::command::description::Keys;
 use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::missing::add_missing;
-use crate::command::evaluation::tree::OpenTrees;
+use crate::command::evaluation::tree::PrivateTrees;
 use crate::command::evaluation::view::View;
 use crate::command::evaluation::{Context, Outcome};
 use crate::command::reply::{CommandError, Reply};
@@ -23,7 +23,7 @@ impl Transaction {
         view: &dyn View,
         context: Context,
         budget: &mut Budget,
-        trees: &mut OpenTrees,
+        trees: &mut PrivateTrees,
     ) -> Result<Outcome, Fault> {
         if self.guard.is_some_and(|guard| guard != Guard::of(context)) {
             return Ok(Outcome::without_effect(Reply::Aborted));

@@ -1,4 +1,4 @@
-//! The write set: the uncommitted changes of a transaction, of a run, of the calls of a draft, or of a large call.
+//! The write set: the uncommitted changes of a transaction, of the calls of a draft, or of a large call.
 //!
 //! It holds the latest change to each key, and turns those of one revision into the effects that the store commits. An
 //! [`Overlay`] shows them on top of the state.
@@ -118,15 +118,6 @@ impl WriteSet {
             }
         }
         Ok(effects)
-    }
-
-    /// Visits the effect and the revision of the latest change to each key. There must have been no flush.
-    pub(super) fn for_each_change(self, visit: &mut impl FnMut(Effect, Revision)) {
-        for (space, changes) in self.spaces {
-            for (name, Change { put, revision, .. }) in changes.by_name {
-                visit(effect_of(KeyBuf::new(space, name), put), revision);
-            }
-        }
     }
 
     /// Like [`WriteSet::into_effects`], but keeps the changes for later revisions to see. `keys` are those that the

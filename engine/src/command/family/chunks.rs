@@ -9,7 +9,7 @@
 
 use crate::command::encoding::varint;
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::{Head, Tree};
+use crate::command::evaluation::tree::{Head, OpenTree, Tree};
 use crate::command::evaluation::view::{MAX_INTEGER_LEN, Stored, Walk, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::range::Order;
@@ -97,7 +97,7 @@ fn put_chunked(cx: &mut Evaluation<'_>, key: &Bytes, value: Cow<'_, [u8]>, expir
         let (chunk_len, mut metadata) = (chunk_len(cx.context.max_value_len), Vec::new());
         varint::put(&mut metadata, chunk_len as u64);
         let mut tree = Tree::replacing(cx, key, ValueType::ChunkedString)?;
-        tree.set_metadata(metadata);
+        tree.set_metadata(&metadata);
         tree.set_expiry(expires_at_ms);
         value.chunks(chunk_len).try_for_each(|chunk| tree.push(cx, &[], chunk))?;
         drop(value);
@@ -121,13 +121,13 @@ pub(super) struct Editor<'a> {
 
 enum StringLayout<'a> {
     Plain(Cow<'a, [u8]>),
-    Chunked(Box<Chunks>),
+    Chunked(Chunks<'a>),
 }
 
 impl<'a> Editor<'a> {
     /// Opens the version that [`string`] has returned, and pads it with zeros to at least `min_len` bytes.
-    pub(super) fn open(
-        cx: &mut Evaluation<'_>,
+    pub(super) fn open<'e: 'a>(
+        cx: &mut Evaluation<'e>,
         key: &'a Bytes,
         stored: Option<Stored<'a>>,
         min_len: u64,
@@ -136,7 +136,7 @@ impl<'a> Editor<'a> {
         let len = len_of(stored).max(min_len as usize);
         let form = match stored {
             Some(stored) if stored.value_type == ValueType::ChunkedString => {
-                StringLayout::Chunked(Box::new(cx.on_chunks(|cx| Chunks::open(cx, key, stored))?))
+                StringLayout::Chunked(cx.on_chunks(|cx| Chunks::open(cx, key, stored))?)
             }
             // Only a change copies the value.
             Some(stored) if stored.value.len() == len => StringLayout::Plain(Cow::Borrowed(stored.value)),
@@ -204,16 +204,16 @@ fn parts(offsets: Range<usize>, chunk_len: usize) -> impl Iterator<Item = (u64, 
 }
 
 /// An open chunked string. Its methods run within [`Evaluation::on_chunks`].
-struct Chunks {
-    tree: Tree,
+struct Chunks<'a> {
+    tree: OpenTree<'a>,
     chunk_len: usize,
     /// The chunks to write by their ranks, padded to the full length. A command may change one of them many times.
     changed: BTreeMap<u64, Vec<u8>>,
 }
 
-impl Chunks {
-    fn open(cx: &mut Evaluation<'_>, key: &[u8], stored: Stored<'_>) -> Evaluated<Chunks> {
-        let tree = Tree::open(cx, &Bytes::copy_from_slice(key), ValueType::ChunkedString)?;
+impl<'a> Chunks<'a> {
+    fn open(cx: &mut Evaluation<'a>, key: &[u8], stored: Stored<'_>) -> Evaluated<Chunks<'a>> {
+        let tree = Tree::open(cx, key, ValueType::ChunkedString)?;
         let head = Head::of(stored).filter(|head| head.elements == tree.len());
         let chunk_len = head.and_then(|head| head.chunk_len()).ok_or_else(|| tree.malformed())?;
         Ok(Chunks { tree, chunk_len, changed: BTreeMap::new() })

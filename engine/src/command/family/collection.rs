@@ -18,6 +18,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The bytes of the hash in a [`member_key`].
 pub(super) const HASH_LEN: usize = 4;
+/// The most bytes that [`ShortBytes`] holds inline.
+const SHORT_LEN: usize = 96;
 /// The most elements and bytes that a collection may have to be [small](is_small).
 pub(super) const SMALL_LEN: u64 = 512;
 const SMALL_DATA_LEN: u64 = 1 << 20;
@@ -25,6 +27,9 @@ const SMALL_DATA_LEN: u64 = 1 << 20;
 const MAX_SCANNED_LEN: usize = 4 << 20;
 /// The work of drawing a random rank.
 const WORK_PER_DRAW: u64 = 128;
+
+/// What one command adds to a collection. That is usually one item, which needs no allocation.
+pub type Items<T> = SmallVec<[T; 1]>;
 
 /// The indexes `start..=stop`. Negative ones count from the end.
 #[allow(missing_docs, reason = "the type describes its fields")]
@@ -69,16 +74,34 @@ pub struct MemberScan {
 
 /// Returns the hash by which members are ordered, so that a number can be a scan's cursor. It needs no seed, because
 /// collisions slow nothing down.
+///
+/// It is never `u32::MAX`. A tree can therefore hold other entries behind all members, under that prefix.
+#[inline]
 pub fn member_hash(member: &[u8]) -> u32 {
-    xxh3_64(member) as u32
+    (xxh3_64(member) as u32).min(u32::MAX - 1)
 }
 
 /// Returns a member's key in a tree: the prefix, the member's hash, and the member.
-pub(super) fn member_key(prefix: &[u8], member: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut key = SmallVec::from_slice(prefix);
-    key.extend_from_slice(&member_hash(member).to_be_bytes());
-    key.extend_from_slice(member);
-    key
+#[inline]
+pub(super) fn member_key(prefix: &[u8], member: &[u8]) -> ShortBytes {
+    concat([prefix, &member_hash(member).to_be_bytes(), member])
+}
+
+/// A key or value of a tree, which needs no allocation if it is short.
+pub(super) type ShortBytes = SmallVec<[u8; SHORT_LEN]>;
+
+/// Joins byte strings.
+#[inline(always)]
+pub(super) fn concat<const N: usize>(parts: [&[u8]; N]) -> ShortBytes {
+    if parts.iter().map(|part| part.len()).sum::<usize>() > SHORT_LEN {
+        return parts.concat().into();
+    }
+    let (mut bytes, mut len) = ([0; SHORT_LEN], 0);
+    for part in parts {
+        bytes[len..len + part.len()].copy_from_slice(part);
+        len += part.len();
+    }
+    SmallVec::from_buf_and_len(bytes, len)
 }
 
 /// Returns the member in a [`member_key`] whose prefix has been removed.

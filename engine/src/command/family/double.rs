@@ -35,6 +35,13 @@ impl Double {
             let magnitude = ieee::Double::from_str_r(&text, Round::NearestTiesToEven).ok()?.value;
             Some(f64::from_bits(if literal.is_negative { -magnitude } else { magnitude }.to_bits() as u64))
         };
+        // Most scores are times or counts. A double holds any integer of 15 digits.
+        let add_digit = |number: i64, byte: &u8| byte.is_ascii_digit().then(|| number * 10 + i64::from(byte - b'0'));
+        if (1..=15).contains(&text.len())
+            && let Some(integer) = text.iter().try_fold(0, add_digit)
+        {
+            return Some(Double(integer as f64));
+        }
         std::str::from_utf8(text).ok()?.parse().ok().or_else(hexadecimal).filter(|it| !it.is_nan()).map(Double)
     }
 

@@ -1,14 +1,17 @@
 //! Commands on hashes.
 //!
-//! An entry's key is the field's `member_key`. Its value is the field's position in the order of insertion, as a
-//! varint, and then the field's value. The tree's metadata is the last position given out.
+//! An entry's key is the field's `member_key`. Its value is a varint, and then the field's value. The varint is twice
+//! the field's position in the order of insertion. The tree's metadata is the last such varint.
+//!
+//! Two things are reserved for the expiry of single fields: the lowest bit of that varint, and the keys that start with
+//! four bytes 0xFF.
 
-use super::collection::{MemberScan, Sample, member_key, member_of, reply_with, walk_as_redis};
+use super::collection::{Items, MemberScan, Sample, concat, member_key, member_of, reply_with, walk_as_redis};
 use super::float::Float;
 use crate::command::description::{CostModel, Description, Keys, Usage};
 use crate::command::encoding::{shared, varint};
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::tree::{OpenTree, Tree};
 use crate::command::evaluation::view::parse_integer;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
@@ -19,6 +22,9 @@ use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+/// The difference between the positions of consecutive fields, which leaves the lowest bit free.
+const POSITION_STEP: u64 = 2;
 
 /// A command on a hash. A missing key is an empty hash, and a key of another type is an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +42,7 @@ pub enum HashOperation {
     /// Sets fields. Replies with the number of new ones if `counts`, and otherwise with [`Reply::Written`].
     Set {
         #[serde(deserialize_with = "shared::entries")]
-        entries: Vec<(Bytes, Bytes)>,
+        entries: Items<(Bytes, Bytes)>,
         counts: bool,
     },
     /// Sets a field unless it exists. Replies with 1 or 0.
@@ -176,7 +182,7 @@ fn amount(cx: &mut Evaluation<'_>, text: &[u8]) -> Evaluated<Float> {
     if amount.is_finite() { Ok(amount) } else { Err(CommandError::Other("value is NaN or Infinity".into()).into()) }
 }
 
-fn increment_float(cx: &mut Evaluation<'_>, hash: &mut Hash, field: &[u8], by: &[u8]) -> Evaluated {
+fn increment_float(cx: &mut Evaluation<'_>, hash: &mut Hash<'_>, field: &[u8], by: &[u8]) -> Evaluated {
     let text = hash.get(cx, field)?.unwrap_or(b"0");
     cx.spend(Limit::Work, Float::work_to_parse(text))?;
     let present = Float::parse(text).ok_or(CommandError::Other("hash value is not a float".into()))?;
@@ -204,10 +210,10 @@ impl Parts {
     }
 }
 
-pub(super) struct Hash(pub(super) Tree);
+pub(super) struct Hash<'a>(pub(super) OpenTree<'a>);
 
-impl Hash {
-    pub(super) fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Hash> {
+impl<'a> Hash<'a> {
+    pub(super) fn open(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<Hash<'a>> {
         Tree::open(cx, key, ValueType::Hash).map(Hash)
     }
 
@@ -216,16 +222,15 @@ impl Hash {
     }
 
     pub(super) fn set(&mut self, cx: &mut Evaluation<'_>, field: &[u8], value: &[u8]) -> Evaluated<()> {
-        let (key, mut stored) = (member_key(&[], field), Vec::with_capacity(value.len() + 10));
-        match self.0.get(cx, &key)? {
-            Some(old) => varint::put(&mut stored, split(old).0),
-            None => {
-                varint::put(&mut stored, split(self.0.metadata()).0.wrapping_add(1));
-                self.0.set_metadata(stored.clone());
-            }
+        let (key, next) = (member_key(&[], field), split(self.0.metadata()).0.wrapping_add(POSITION_STEP));
+        let cursor = self.0.seek(cx, &key)?;
+        let (old, mut buffer) = (cursor.value().map(|old| split(old).0), [0; varint::MAX_LEN]);
+        let position = varint::encode(old.unwrap_or(next), &mut buffer);
+        cursor.set(cx, &concat([position, value]))?;
+        if old.is_none() {
+            self.0.set_metadata(position);
         }
-        stored.extend_from_slice(value);
-        self.0.put(cx, &key, &stored).map(drop)
+        Ok(())
     }
 
     fn all(&mut self, cx: &mut Evaluation<'_>, form: Form, parts: Parts) -> Evaluated {

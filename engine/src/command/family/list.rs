@@ -1,9 +1,9 @@
 //! Commands on lists. An entry's key is empty and its value is the element, so entries are found only by rank.
 
-use super::collection::{Indexes, reply_with};
+use super::collection::{Indexes, Items, reply_with};
 use super::portion::Portion;
 use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
-use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::tree::{OpenTree, Tree};
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
@@ -35,7 +35,7 @@ pub enum ListCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListOperation {
     /// Pushes the elements one by one. Replies with the new length.
-    Push { side: Side, elements: Vec<Bytes>, only_if_exists: bool },
+    Push { side: Side, elements: Items<Bytes>, only_if_exists: bool },
     /// Removes an element and replies with it, or null. With a count, replies with an array, or a null array. It
     /// may then remove fewer elements if they are long.
     Pop { side: Side, count: Option<u64> },
@@ -226,7 +226,7 @@ impl ListOperation {
     }
 }
 
-pub(super) fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Tree> {
+pub(super) fn open<'a>(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<OpenTree<'a>> {
     Tree::open(cx, key, ValueType::List)
 }
 

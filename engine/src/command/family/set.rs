@@ -4,7 +4,7 @@
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
 use crate::command::description::{CostModel, Description, Keys, Usage};
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::{Tree, WORK_PER_ENTRY};
+use crate::command::evaluation::tree::{OpenTree, Tree, WORK_PER_ENTRY};
 use crate::command::evaluation::view::{Walk, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
@@ -125,7 +125,7 @@ impl SetCommand {
                 let mut sets = open_all(cx, keys, SetOperator::Intersection)?;
                 // Take the smallest set in growing parts, so that a low limit ends the work early.
                 let (mut count, mut ranks) = (0, 0..*limit);
-                while count < *limit && ranks.start < sets.first().map_or(0, Tree::len) {
+                while count < *limit && ranks.start < sets.first().map_or(0, |set| set.len()) {
                     count += Members::combine(cx, SetOperator::Intersection, &mut sets, ranks.clone())?.len();
                     ranks = ranks.end..ranks.end.saturating_mul(2);
                 }
@@ -205,15 +205,15 @@ impl SetOperation {
     }
 }
 
-fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Tree> {
+fn open<'a>(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<OpenTree<'a>> {
     Tree::open(cx, key, ValueType::Set)
 }
 
 /// Opens the operands. Those of an intersection are ordered by size, because its cost follows from the first.
-fn open_all(cx: &mut Evaluation<'_>, keys: &[Bytes], operator: SetOperator) -> Evaluated<Vec<Tree>> {
+fn open_all<'a>(cx: &mut Evaluation<'a>, keys: &[Bytes], operator: SetOperator) -> Evaluated<Vec<OpenTree<'a>>> {
     let mut sets = keys.iter().map(|key| open(cx, key)).collect::<Evaluated<Vec<_>>>()?;
     if operator == SetOperator::Intersection {
-        sets.sort_by_key(Tree::len);
+        sets.sort_by_key(|set| set.len());
     }
     Ok(sets)
 }
@@ -224,7 +224,8 @@ fn contains(cx: &mut Evaluation<'_>, set: &mut Tree, member: &[u8]) -> Evaluated
 
 fn add(cx: &mut Evaluation<'_>, set: &mut Tree, member: &[u8]) -> Evaluated<()> {
     let key = member_key(&[], member);
-    if set.get(cx, &key)?.is_some() { Ok(()) } else { set.put(cx, &key, &[]).map(drop) }
+    let cursor = set.seek(cx, &key)?;
+    if cursor.value().is_some() { Ok(()) } else { cursor.set(cx, &[]) }
 }
 
 fn move_member(cx: &mut Evaluation<'_>, source: &Bytes, destination: &Bytes, member: &[u8]) -> Evaluated<bool> {
@@ -282,7 +283,7 @@ impl Members {
     fn combine(
         cx: &mut Evaluation<'_>,
         operator: SetOperator,
-        sets: &mut [Tree],
+        sets: &mut [OpenTree<'_>],
         ranks: Range<u64>,
     ) -> Evaluated<Self> {
         let mut members = Members::default();

@@ -88,7 +88,7 @@ impl Strings {
                 self.add(cx, &value).map(Some)
             }
             (ValueType::Hash, Some(field)) => {
-                Hash::open(cx, &name.into())?.get(cx, field)?.map(|value| self.add(cx, value)).transpose()
+                Hash::open(cx, &name)?.get(cx, field)?.map(|value| self.add(cx, value)).transpose()
             }
             // The lookup has verified the value's checksum.
             _ => cx.spend(Limit::Work, stored.value.len() as u64).map(|()| None),
@@ -152,7 +152,8 @@ impl SortCommand {
             }
             _ => {
                 let mut list = Tree::open(cx, &self.key, ValueType::List)?;
-                list.walk(cx, page.of(0..list.len(), order), order, |cx, _, it| add(cx, it).map(|()| Walk::On))?;
+                let ranks = page.of(0..list.len(), order);
+                list.walk(cx, ranks, order, |cx, _, it| add(cx, it).map(|()| Walk::On))?;
             }
         }
         let all = match &self.by {

@@ -210,7 +210,8 @@ impl SortedSetCommand {
                 let (mut set, mut found) = (SortedSet::open(cx, key)?, Computed::default());
                 let ranks = page.of(set.select(cx, selection, *order)?, *order);
                 let Output::Store(destination) = output else {
-                    return list(cx, &mut set, ranks, *order, *output == Output::WithScores);
+                    let reply = list(cx, &mut set, ranks, *order, *output == Output::WithScores)?;
+                    return set.save(cx).map(|()| reply);
                 };
                 set.walk(cx, ranks, Order::Ascending, |cx, member, score| found.push(cx, member, score).map(on))?;
                 found.store(cx, destination, "zrangestore")
@@ -310,19 +311,20 @@ impl SortedSetOperation {
             Self::Add { entries, rule, counts_changes } => {
                 let mut changes = 0;
                 entries.iter().try_each(|(Double(score), member)| {
-                    let old = set.score(cx, member)?;
-                    changes += u64::from(rule.allows(old, *score)? && set.replace(cx, member, old, *score)?);
+                    changes +=
+                        u64::from(set.update(cx, member, |old| Ok(rule.allows(old, *score)?.then_some(*score)))?);
                     Ok(())
                 })?;
                 Reply::count(if *counts_changes { changes } else { set.len() - len })
             }
             Self::Increment { member, by: Double(by), rule } => {
-                let old = set.score(cx, member)?;
-                let sum = old.map_or(*by, |old| old + by);
-                match rule.allows(old, sum)? {
-                    true => set.replace(cx, member, old, sum).map(|_| Reply::Double(sum))?,
-                    false => Reply::Null,
-                }
+                let mut new = None;
+                set.update(cx, member, |old| {
+                    let sum = old.map_or(*by, |old| old + by);
+                    new = rule.allows(old, sum)?.then_some(sum);
+                    Ok(new)
+                })?;
+                new.map_or(Reply::Null, Reply::Double)
             }
             Self::Remove(members) => {
                 members.iter().try_each(|member| set.remove(cx, member))?;

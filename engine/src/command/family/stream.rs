@@ -334,7 +334,7 @@ impl GroupOperation {
         }
     }
 
-    fn evaluate(&self, cx: &mut Evaluation<'_>, mut group: groups::ConsumerGroup<'_>) -> Evaluated {
+    fn evaluate(&self, cx: &mut Evaluation<'_>, mut group: groups::ConsumerGroup<'_, '_>) -> Evaluated {
         Ok(match self {
             Self::SetId(progress) => {
                 group.set_progress(cx, *checked(progress)?)?;

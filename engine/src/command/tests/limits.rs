@@ -214,7 +214,7 @@ fn only_a_long_removal_may_exceed_the_standard_work() {
     let on_list = |operation| Command::from(ListCommand::One { key: "list".into(), operation });
     session.run(on_list(ListOperation::Push {
         side: Side::Right,
-        elements: vec!["job".into(); 2000],
+        elements: vec!["job".into(); 2000].into(),
         only_if_exists: false,
     }));
     let trims = |session: &Session, start| {

@@ -18,7 +18,7 @@ fn put(key: Bytes) -> Command {
 
 fn push(key: Bytes) -> Command {
     let operation =
-        ListOperation::Push { side: Side::Left, elements: vec!["element".into(); 50], only_if_exists: false };
+        ListOperation::Push { side: Side::Left, elements: vec!["element".into(); 50].into(), only_if_exists: false };
     ListCommand::One { key, operation }.into()
 }
 

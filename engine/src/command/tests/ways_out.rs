@@ -22,7 +22,7 @@ use bytes::Bytes;
 const SCALE: u64 = 32;
 const MAX_VALUE_LEN: usize = 16 << 10;
 /// The elements of a queue. Together they are beyond the limits on work and on replies.
-const LEN: u64 = 1200;
+const LEN: u64 = 1300;
 const JOB_LEN: usize = 16_000;
 
 fn session() -> Session {

@@ -116,6 +116,7 @@ pub(super) fn keep_part(
     interrupt: &Interrupt,
 ) -> Result<Option<SplitReport>, Fault> {
     let store = engine.store();
+    store.write_back_all()?;
     let Some(split) = entry.split_of(source_slots, store.settings().shard_state, &store.segment_cuts())? else {
         return Ok(None);
     };

@@ -59,7 +59,10 @@ impl Bench {
 }
 
 fn push(key: Bytes, elements: Vec<Bytes>) -> ListCommand {
-    ListCommand::One { key, operation: ListOperation::Push { side: Side::Right, elements, only_if_exists: false } }
+    ListCommand::One {
+        key,
+        operation: ListOperation::Push { side: Side::Right, elements: elements.into(), only_if_exists: false },
+    }
 }
 
 fn take(key: Bytes, side: Side) -> DeliveryCommand {

@@ -142,7 +142,7 @@ proptest! {
                 3..6 => replica.run(KeyspaceCommand::Delete { keys: vec![key.into()] }),
                 6..14 => {
                     let (side, elements) = (Side::Left, vec![vec![0; 300].into()]);
-                    let operation = ListOperation::Push { side, elements, only_if_exists: false };
+                    let operation = ListOperation::Push { side, elements: elements.into(), only_if_exists: false };
                     replica.run(ListCommand::One { key: key.into(), operation });
                 }
                 14..22 => replica.run(KeyspaceCommand::SetExpiry { key: key.into(), expiry, rule: ExpiryRule::Always }),

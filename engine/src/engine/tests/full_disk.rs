@@ -267,7 +267,7 @@ fn oversized_backup_is_rejected_up_front() {
 fn reaped_nodes_are_compacted_early() {
     let (engine, disk) = open(2);
     let elements = vec![vec![1; 100_000].into(); 1000];
-    let operation = ListOperation::Push { side: Side::Right, elements, only_if_exists: false };
+    let operation = ListOperation::Push { side: Side::Right, elements: elements.into(), only_if_exists: false };
     engine.store().execute(&ListCommand::One { key: "list".into(), operation }.into(), context(1)).unwrap();
     fill(&disk, engine.disk_space().min_free_for_writes() - (3 << 19));
     engine.store().execute(&KeyspaceCommand::Delete { keys: vec!["list".into()] }.into(), context(2)).unwrap();

@@ -49,7 +49,7 @@ impl Bench {
     /// Appends elements of 100 bytes to a list.
     fn push(&mut self, key: &str, count: usize) {
         let elements = vec![Bytes::from(vec![7; 100]); count];
-        let operation = ListOperation::Push { side: Side::Right, elements, only_if_exists: false };
+        let operation = ListOperation::Push { side: Side::Right, elements: elements.into(), only_if_exists: false };
         self.run(ListCommand::One { key: key.to_string().into(), operation });
     }
 

@@ -40,7 +40,7 @@ impl Execution<'_> {
                 let DeliveryRecord { side, element, .. } =
                     DeliveryRecord::decode(&record.value).expect("the model wrote it");
                 self.model.entries.remove(&slot.key().to_buf());
-                let operation = ListOperation::Push { side, elements: vec![element], only_if_exists: false };
+                let operation = ListOperation::Push { side, elements: vec![element].into(), only_if_exists: false };
                 Ok(if self.lists(&ListCommand::One { key, operation }).is_ok() { RETURNED } else { DROPPED })
             }
         }

@@ -17,7 +17,7 @@ impl Execution<'_> {
             (RowOperation::Set { entries, revision, expiry, .. }, before) => {
                 self.check_row(key, revision)?;
                 self.expires_at(expiry, before.as_ref())?.ok_or(CommandError::InvalidExpiry)?;
-                let reply = self.hash(&on_hash(HashOperation::Set { entries, counts: false }))?;
+                let reply = self.hash(&on_hash(HashOperation::Set { entries: entries.into(), counts: false }))?;
                 self.set_expiry(key, expiry, ExpiryRule::Always).map(|_| reply)
             }
             (RowOperation::Delete { fields, revision }, _) => {

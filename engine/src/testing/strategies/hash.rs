@@ -9,7 +9,7 @@ use proptest::sample::select;
 
 pub(super) fn command() -> impl Strategy<Value = HashCommand> {
     let operation = prop_oneof![
-        8 => (some((member(), value())), any::<bool>()).prop_map(|(entries, counts)| Op::Set { entries, counts }),
+        8 => (some((member(), value())), any::<bool>()).prop_map(|(entries, counts)| Op::Set { entries: entries.into(), counts }),
         1 => (member(), value()).prop_map(|(field, value)| Op::Create { field, value }),
         5 => some(member()).prop_map(|fields| Op::Delete { fields }),
         2 => (member(), integer()).prop_map(|(field, by)| Op::Increment { field, by }),

@@ -13,7 +13,7 @@ pub(super) fn command() -> impl Strategy<Value = ListCommand> {
     let (key, side, index) = (|| key_with('l'), || select(vec![Side::Left, Side::Right]), || weighted(0.95, integer()));
     let operation = prop_oneof![
         10 => (side(), some(member()), proptest::bool::weighted(0.1))
-            .prop_map(|(side, elements, only_if_exists)| Op::Push { side, elements, only_if_exists }),
+            .prop_map(|(side, elements, only_if_exists)| Op::Push { side, elements: elements.into(), only_if_exists }),
         3 => (side(), of(count())).prop_map(|(side, count)| Op::Pop { side, count }),
         2 => (side(), member(), member()).prop_map(|(side, pivot, element)| Op::Insert { side, pivot, element }),
         2 => (index(), member()).prop_map(|(index, element)| Op::Set { index, element }),

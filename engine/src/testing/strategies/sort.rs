@@ -19,9 +19,11 @@ pub(super) fn command() -> BoxedStrategy<Action> {
     let lookup = || select(vec![Lookup::Nothing, Lookup::Element, indirect(None), indirect(Some("a".into()))]);
     let key = prop_oneof![2 => key_with('l'), 1 => key_with('s'), 1 => key_with('z')];
     let sort = (key, lookup(), any::<bool>(), order(), page(), vec(lookup(), 1..3), weighted(0.2, key_with('l')));
-    let push = some(select(vec!["0", "1", "-0", "10", "2.5", ""]).prop_map(Bytes::from))
-        .prop_map(|elements| ListOperation::Push { side: Side::Left, elements, only_if_exists: false });
-    let assign = value().prop_map(|value| HashOperation::Set { entries: vec![("a".into(), value)], counts: true });
+    let push = some(select(vec!["0", "1", "-0", "10", "2.5", ""]).prop_map(Bytes::from)).prop_map(|elements| {
+        ListOperation::Push { side: Side::Left, elements: elements.into(), only_if_exists: false }
+    });
+    let assign =
+        value().prop_map(|value| HashOperation::Set { entries: vec![("a".into(), value)].into(), counts: true });
     prop_oneof![
         8 => sort.prop_map(|(key, by, is_alphabetic, order, page, get, destination)| {
             SortCommand { key, by, is_alphabetic, order, page, get, destination }.into()

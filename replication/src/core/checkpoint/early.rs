@@ -28,7 +28,9 @@ impl LastCut {
         if replay < options.checkpoint_replay || core.is_replaying() || self.is_log_needed(core) {
             return false;
         }
-        let cost = cost(&self.segments, &engine.store().segment_cuts());
+        let mut segments = engine.store().segment_cuts();
+        segments.iter_mut().zip(engine.store().held_bytes()).for_each(|(segment, held)| segment.length += held);
+        let cost = cost(&self.segments, &segments);
         replay >= cost && core.cx.now >= self.tick + options.ticks(cost * TIME_PART)
     }
 

@@ -159,7 +159,7 @@ fn other_replicas_writes_to_a_collection_share_round_trips() {
 fn pops_read_ahead() {
     let list = |operation| Command::from(ListCommand::One { key: "queue".into(), operation });
     for side in [Side::Left, Side::Right] {
-        let push = ListOperation::Push { side, elements: vec![vec![0; 200].into(); 200], only_if_exists: false };
+        let push = ListOperation::Push { side, elements: vec![vec![0; 200].into(); 200].into(), only_if_exists: false };
         let (taken, _) = cost(in_handoff(list(push)), vec![list(ListOperation::Pop { side, count: None }); 100]);
         assert!(taken <= ORDERING + 2 * LEVELS, "{taken} round trips");
     }

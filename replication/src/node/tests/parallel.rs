@@ -154,7 +154,7 @@ fn batch_with_hot_collections_uses_the_workers() {
     let mut pool = Pool::start(&options, Arc::new(OnEngine::new(&engine))).unwrap();
     let push = |number: i64| {
         let operation =
-            ListOperation::Push { side: Side::Left, elements: vec![vec![0; 100].into()], only_if_exists: false };
+            ListOperation::Push { side: Side::Left, elements: vec![vec![0; 100].into()].into(), only_if_exists: false };
         LocalCommand::ordered(
             engine.store().plan(ListCommand::One { key: format!("list {}", number / 100).into(), operation }.into()),
         )

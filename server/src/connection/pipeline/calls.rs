@@ -27,6 +27,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// A buffer of captured arguments that grew beyond this many bytes is freed when it is empty.
 const SMALL_CAPTURE: usize = 64 << 10;
+/// The most stopwatches that a connection keeps for later requests.
+const MAX_SPARE_STOPWATCHES: usize = 32;
 
 /// A clock reading, in nanoseconds since the connection was opened. These are much cheaper to subtract than instants.
 #[derive(Clone, Copy)]
@@ -65,6 +67,7 @@ pub(crate) struct Calls {
     captured: Vec<u8>,
     /// The bytes at its start that belong to answered requests.
     captured_start: usize,
+    spare_stopwatches: Vec<Stopwatch>,
     /// The number of entries that have left the pipeline's queue.
     answered: u64,
     opened: Instant,
@@ -83,6 +86,7 @@ impl Calls {
             calls: VecDeque::new(),
             captured: Vec::new(),
             captured_start: 0,
+            spare_stopwatches: Vec::new(),
             answered: 0,
             opened,
             clock: (opened, None),
@@ -245,7 +249,8 @@ impl Calls {
 
     /// Returns the stopwatch for work that other threads do for the newest request.
     pub(crate) fn stopwatch(&mut self) -> Stopwatch {
-        self.calls.back_mut().map(|call| call.stopwatch.get_or_insert_default().clone()).unwrap_or_default()
+        let Some(call) = self.calls.back_mut() else { return Stopwatch::default() };
+        call.stopwatch.get_or_insert_with(|| self.spare_stopwatches.pop().unwrap_or_default()).clone()
     }
 
     /// Like [`Calls::stopwatch`], for the oldest request.
@@ -260,10 +265,21 @@ impl Calls {
 
     /// Records the request that `reply` has completed, if any. As in Redis, the statistics count errors by the code
     /// that was sent, which a script may have chosen.
+    #[inline]
     pub(crate) fn finish(&mut self, mut reply: &[u8]) {
-        let answered = self.answered;
-        while let Some(call) = self.calls.pop_front_if(|call| call.ends_at.is_some_and(|end| end <= answered)) {
-            self.record(&call, std::mem::take(&mut reply).strip_prefix(b"-"));
+        while self.calls.front().is_some_and(|call| call.ends_at.is_some_and(|end| end <= self.answered)) {
+            self.finish_oldest(std::mem::take(&mut reply).strip_prefix(b"-"));
+        }
+    }
+
+    #[inline(never)]
+    fn finish_oldest(&mut self, error: Option<&[u8]>) {
+        let Some(call) = self.calls.pop_front() else { return };
+        self.record(&call, error);
+        if let Some(stopwatch) = call.stopwatch.and_then(Stopwatch::recycle)
+            && self.spare_stopwatches.len() < MAX_SPARE_STOPWATCHES
+        {
+            self.spare_stopwatches.push(stopwatch);
         }
     }
 

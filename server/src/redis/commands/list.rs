@@ -106,7 +106,7 @@ fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Resu
 }
 
 fn push(reader: ArgumentReader, side: Side, only_if_exists: bool) -> Parsed {
-    on_key(reader, |reader| Ok(Op::Push { side, elements: reader.all(), only_if_exists }))
+    on_key(reader, |reader| Ok(Op::Push { side, elements: reader.items(), only_if_exists }))
 }
 
 fn pop(reader: ArgumentReader, side: Side) -> Parsed {

@@ -189,8 +189,11 @@ fn zadd(mut reader: ArgumentReader) -> Result<Op, RequestError> {
     if increments {
         return increment(reader, rule);
     }
-    let entries = (0..reader.len() / 2).map(|_| Ok((reader.double(NOT_A_FLOAT)?, reader.required()?)));
-    entries.collect::<Result<_, _>>().map(|entries| Op::Add { entries, rule, counts_changes })
+    let mut entries = Vec::with_capacity(reader.len() / 2);
+    while reader.len() > 0 {
+        entries.push((reader.double(NOT_A_FLOAT)?, reader.required()?));
+    }
+    Ok(Op::Add { entries, rule, counts_changes })
 }
 
 fn increment(mut reader: ArgumentReader, rule: Rule) -> Result<Op, RequestError> {

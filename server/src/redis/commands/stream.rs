@@ -236,7 +236,7 @@ fn xadd(mut reader: ArgumentReader) -> Checked<Op> {
         Some(text) => NewId::Exact(id(text)?),
     };
     let trim = options.finish()?;
-    let fields = if reader.len() == 0 { Err(reader.wrong_arity()) } else { reader.pairs() }?;
+    let fields = if reader.len() == 0 { Err(reader.wrong_arity()) } else { reader.pairs() }?.into_vec();
     if id == NewId::Exact(StreamId::ZERO) {
         return Err(invalid("The ID specified in XADD must be greater than 0-0"));
     }

@@ -184,7 +184,7 @@ impl ExpiryOption {
 }
 
 fn put_many(reader: ArgumentReader, only_if_none_exists: bool) -> Parsed {
-    execute(StringCommand::PutMany { entries: reader.pairs()?, only_if_none_exists })
+    execute(StringCommand::PutMany { entries: reader.pairs()?.into_vec(), only_if_none_exists })
 }
 
 fn increment(mut reader: ArgumentReader, by: i64) -> Parsed {

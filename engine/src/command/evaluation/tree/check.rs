@@ -93,7 +93,7 @@ impl Check<'_, '_> {
             match Node::decode(&record.value).ok_or_else(|| defect("cannot be decoded"))?.0 {
                 _ if link.number > self.last_number => return Err(defect("has a number that is still to be assigned")),
                 _ if record.revision != link.revision => return Err(defect("has the wrong revision")),
-                child if child.levels() + 1 != node.levels() => return Err(defect("has the wrong height")),
+                child if child.height() + 1 != node.height() => return Err(defect("has the wrong height")),
                 child if child.count() != link.count => return Err(defect("has the wrong count")),
                 child if link.is_long && !(child.is_leaf() && link.count == 1 && child.entry(0).0.starts_with(key)) => {
                     return Err(defect("does not have the entry that its link describes"));

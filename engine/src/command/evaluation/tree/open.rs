@@ -1,92 +1,153 @@
-//! Trees that stay open from one command to the next, so that their nodes are not read and decoded again.
-//!
-//! A command pays for each node that it visits as if it had loaded it. Outside a run, saving a tree also produces all
-//! its effects, so forgetting it at any time changes nothing but the speed.
+//! Opens a key's tree for one command, and saves it.
 
-use super::{Tree, TreeId};
-use crate::command::evaluation::Effect;
-use crate::key::Key;
-use crate::position::Revision;
-use smallvec::SmallVec;
+use super::node::NodeRef;
+use super::nodes::ChangedRecords;
+use super::private::MAX_WORK;
+use super::{Edit, Tree};
+use crate::command::evaluation::view::Stored;
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::sizes::Limit;
+use crate::key::{Key, ValueType};
+use bytes::Bytes;
+use std::cell::RefMut;
+use std::ops::{Deref, DerefMut};
 
-/// Few enough for a linear search.
-const MAX_TREES: usize = 32;
-/// All trees are closed after this many units of work on them. A unit is at most a few bytes in memory.
-pub(super) const MAX_WORK: u64 = 8 << 20;
-
-/// The trees of a command, a transaction or a draft that are not being changed, least recently saved first.
-#[derive(Default)]
-pub(crate) struct OpenTrees {
-    trees: SmallVec<[Tree; 1]>,
-    work: u64,
-    /// The first revision of a [run](crate::command::Run). Nodes that are saved from then on produce no effects.
-    pub(in crate::command) pending_since: Option<Revision>,
-    /// The tree that has such nodes.
-    pub(in crate::command) pending_tree: Option<TreeId>,
+/// A tree that one command has to itself. Its changes count only if it is saved and the command succeeds.
+pub(in crate::command) enum OpenTree<'a> {
+    Resident(RefMut<'a, Box<Tree>>),
+    Private(Box<Tree>),
 }
 
-impl OpenTrees {
-    /// Removes a key's tree, and returns it if it is that of the head with this revision.
-    pub(super) fn take(&mut self, key: Key<'_>, revision: Revision) -> Option<Tree> {
-        self.remove(key).filter(|tree| tree.revision == Some(revision))
-    }
+impl Deref for OpenTree<'_> {
+    type Target = Tree;
 
-    /// Removes a key's tree. Within a transaction, a head can change without getting a new revision.
-    pub(in crate::command) fn remove(&mut self, key: Key<'_>) -> Option<Tree> {
-        let index = self.trees.iter().rposition(|tree| tree.owner.as_key() == key)?;
-        Some(self.trees.remove(index))
-    }
-
-    /// Closes the trees that were saved at a revision whose effects are not committed.
-    pub(crate) fn close_saved_at(&mut self, revision: Revision) {
-        self.trees.retain(|tree| tree.revision != Some(revision));
-    }
-
-    pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
-        self.trees.into_iter()
-    }
-
-    /// Returns whether the tree with pending nodes, if there is one, is still open.
-    pub(in crate::command) fn holds_pending_nodes(&self) -> bool {
-        self.pending_tree.is_none() || self.trees.iter().any(|tree| tree.nodes.tree() == self.pending_tree)
-    }
-
-    /// Produces the effects of the nodes that were saved at or after `since`. Returns `None` if one is not in memory.
-    pub(in crate::command) fn encode_pending(
-        &self,
-        since: Revision,
-        add: &mut dyn FnMut(Effect, Revision),
-    ) -> Option<()> {
-        let mut pending = self.trees.iter().filter(|tree| tree.nodes.tree() == self.pending_tree);
-        pending.try_for_each(|tree| tree.root.encode_pending(&tree.nodes, since, add))
-    }
-
-    /// Returns an estimate of the bytes that the trees take.
-    pub(in crate::command) fn memory(&self) -> usize {
-        self.trees.iter().map(Tree::memory).sum()
-    }
-
-    pub(in crate::command) fn is_empty(&self) -> bool {
-        self.trees.is_empty()
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.trees.len() == MAX_TREES
-    }
-
-    /// Adds a tree whose key has none.
-    pub(super) fn keep(&mut self, tree: Tree) {
-        if self.is_full() {
-            self.trees.drain(..MAX_TREES / 2);
+    #[inline(always)]
+    fn deref(&self) -> &Tree {
+        match self {
+            OpenTree::Resident(tree) => tree,
+            OpenTree::Private(tree) => tree,
         }
-        self.trees.push(tree);
+    }
+}
+
+impl DerefMut for OpenTree<'_> {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Tree {
+        match self {
+            OpenTree::Resident(tree) => tree,
+            OpenTree::Private(tree) => tree,
+        }
+    }
+}
+
+impl Tree {
+    /// Opens the collection under a key, or an empty one if there is none. Fails if the key holds another type.
+    #[inline]
+    pub(in crate::command) fn open<'a>(
+        cx: &mut Evaluation<'a>,
+        name: &[u8],
+        value_type: ValueType,
+    ) -> Evaluated<OpenTree<'a>> {
+        let key = Key::new(cx.database, name);
+        let mut tree = match cx.view.loan(key).filter(|loan| loan.version().is_visible_at(cx.context.now_ms)) {
+            Some(loan) => {
+                loan.version().of_type(value_type)?;
+                OpenTree::Resident(loan.borrow()?)
+            }
+            None => match cx.typed(name, value_type)? {
+                Some(stored) => OpenTree::Private(Tree::open_private(cx, key, stored)?),
+                None => return Ok(OpenTree::Private(Tree::empty(key, value_type))),
+            },
+        };
+        tree.paid_leaves = Default::default();
+        cx.spend(Limit::Work, tree.nodes.root().work())?;
+        Ok(tree)
     }
 
-    /// Accounts for the work of a command. A run has its own limit.
-    pub(in crate::command) fn add_work(&mut self, work: u64) {
-        self.work = self.work.saturating_add(work);
-        if self.work > MAX_WORK && self.pending_since.is_none() {
-            *self = OpenTrees::default();
+    fn open_private(cx: &mut Evaluation<'_>, key: Key<'_>, stored: Stored<'_>) -> Evaluated<Box<Tree>> {
+        let Some(mut tree) = cx.trees.as_mut().and_then(|trees| trees.take(key, stored.revision)) else {
+            return Ok(Tree::decode(key, stored, cx.context.revision)?);
+        };
+        tree.summary.expires_at_ms = stored.expires_at_ms;
+        Ok(tree)
+    }
+
+    /// Creates an empty collection without an expiry. Saving it replaces whatever the key holds.
+    pub(in crate::command) fn replacing(
+        cx: &mut Evaluation<'_>,
+        name: &[u8],
+        value_type: ValueType,
+    ) -> Evaluated<OpenTree<'static>> {
+        let mut tree = Tree::empty(Key::new(cx.database, name), value_type);
+        tree.revision = cx.lookup(name)?.map(|stored| stored.revision);
+        tree.touch();
+        Ok(OpenTree::Private(tree))
+    }
+
+    /// Writes a copy of a collection, including its nodes and its expiry, under `name`.
+    pub(in crate::command) fn copy(cx: &mut Evaluation<'_>, stored: Stored<'_>, name: &Bytes) -> Evaluated<()> {
+        let mut tree = Tree::decode(Key::new(cx.database, name), stored, cx.context.revision)?;
+        cx.spend(Limit::Work, tree.nodes.root().work())?;
+        tree.change_all_below(cx, NodeRef::ROOT)?;
+        tree.nodes.detach();
+        tree.save_as_effects(cx)
+    }
+
+    /// Pays for the records that a resident tree's changes will take, exactly as their effects would.
+    #[inline]
+    fn save_in_place(&mut self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
+        // W1: the segments must show at once that a key or a tree comes or goes.
+        if self.is_gone() || self.nodes.root().is_leaf() != self.nodes.tree().is_none() {
+            return Err(self.needs_private_copy().into());
         }
+        let (ChangedRecords { count, len, has_grown }, head_len) = (self.nodes.changed_records(), self.head_len());
+        cx.pay_for_records(count + 1, len + self.owner.name.len() + head_len)?;
+        self.edit = Edit::Saved { has_grown: has_grown || self.head_shortfall(head_len) > 0 };
+        Ok(())
+    }
+
+    fn save_as_effects(mut self: Box<Tree>, cx: &mut Evaluation<'_>) -> Evaluated<()> {
+        // The nodes of a large change are freed as they are written.
+        let stays_open = cx.trees.is_some() && cx.work() <= MAX_WORK;
+        self.nodes.save_as_effects(cx, &self.owner, stays_open)?;
+        if self.is_gone() {
+            return if self.exists() { cx.delete_record(self.owner) } else { Ok(()) };
+        }
+        cx.put_record(self.owner.clone(), self.value_type, self.encode_head().into(), self.summary.expires_at_ms)?;
+        if stays_open && let Some(trees) = &mut cx.trees {
+            (self.revision, self.edit, self.old_metadata) = (Some(cx.context.revision), Edit::Unchanged, None);
+            trees.keep(self);
+        }
+        Ok(())
+    }
+}
+
+impl OpenTree<'_> {
+    /// Ends the command's use of the tree, and keeps its changes. An empty collection is deleted, unless it is a stream.
+    #[inline]
+    pub(in crate::command) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
+        let elements = self.len();
+        self.save_counting(cx, elements)
+    }
+
+    /// Like [`OpenTree::save`], for a type whose entries are not its [elements](super::Head::elements).
+    pub(in crate::command) fn save_counting(mut self, cx: &mut Evaluation<'_>, elements: u64) -> Evaluated<()> {
+        if self.edit == Edit::Changed {
+            self.summary.elements = elements;
+            return match self {
+                OpenTree::Resident(mut tree) => tree.save_in_place(cx),
+                OpenTree::Private(tree) => tree.save_as_effects(cx),
+            };
+        }
+        // The command may have replaced the key, or opened it twice.
+        if let OpenTree::Private(tree) = self
+            && tree.exists()
+            && !cx.has_effects()
+            && let Some(trees) = &mut cx.trees
+        {
+            trees.remove(tree.owner.as_key());
+            trees.keep(tree);
+        }
+        Ok(())
     }
 }

@@ -9,21 +9,21 @@
 //! Numbers are varints, or big-endian where a size is given. The metadata and the entries are prefixed with their
 //! length in bytes. Heads and nodes are padded with zeros, because only a record of equal length is updated in place.
 
-use super::node::{Link, Node};
+use super::node::Node;
 use crate::command::encoding::varint;
 use crate::command::evaluation::view::Stored;
-use crate::command::evaluation::{Effect, Evaluated, Evaluation};
-use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, Limit, MAX_KEY_LEN, max_entry_len};
+use crate::command::evaluation::{Evaluated, Evaluation};
+use crate::command::sizes::{CHUNK_LEN, ENTRY_MARGIN, HIGHEST_MAX_VALUE_LEN, MAX_KEY_LEN, max_entry_len};
 use crate::error::Fault;
-use crate::key::{Key, KeyBuf, Space, ValueType};
+use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::cell::Cell;
 use std::path::Path;
 
 /// Records are padded to a power of two up to this length, and beyond it to a multiple of it.
 const PADDING_STEP: usize = 256;
+/// Half of what a link can hold. No tree comes near it.
+const MAX_NODE_NUMBER: u64 = 1 << 46;
 
 /// Returns the length in bytes that no record's value exceeds. A node holds more than its longest element, an
 /// anchor holds a key, and a delivery's record holds an element and a key.
@@ -163,142 +163,37 @@ impl<'a> Head<'a> {
             1 => (Some(TreeId(value.split_off(..12)?.try_into().ok()?)), varint::take(&mut value)?),
             _ => return None,
         };
+        if last_number > MAX_NODE_NUMBER {
+            return None;
+        }
         let (elements, data_len) = (varint::take(&mut value)?, varint::take(&mut value)?);
         Some(Head { tree, last_number, elements, data_len, metadata: varint::take_bytes(&mut value)?, root: value })
     }
 }
 
-/// What saving does with a changed node.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Saving {
-    /// Produces its effect, and frees it.
-    Free,
-    /// Produces its effect, and keeps it in memory.
-    Keep,
-    /// Keeps it in memory. Its run produces the effect later.
-    Pending,
+/// A record that a dirty tree has yet to write.
+pub(crate) struct DirtyRecord<'a> {
+    pub(crate) key: Key<'a>,
+    /// `None` for a tombstone.
+    pub(crate) value: Option<&'a [u8]>,
+    pub(crate) value_type: ValueType,
+    pub(crate) revision: Revision,
+    pub(crate) expires_at_ms: u64,
+    /// The disk space that its segment holds for it, in bytes.
+    pub(crate) held: u64,
 }
 
-/// Reads and writes the nodes of one tree.
-#[derive(Default)]
-pub(super) struct Nodes {
-    /// `None` until a node is saved.
-    tree: Option<TreeId>,
-    /// Numbers start at 1 and are never reused.
-    last_number: u64,
-    /// The stored nodes that are no longer linked. Each has been loaded, so this replica has it.
-    removed: Vec<u64>,
-    /// How often the tree has been opened again while it stayed in memory.
-    pub(super) opening: u64,
-    /// An estimate of the bytes that the nodes take in memory. It ignores those that have been freed.
-    memory: Cell<usize>,
+/// Returns the length of a head's or a node's value, given an upper bound on its contents.
+#[inline]
+pub(super) fn padded_len(len: usize) -> usize {
+    if len > PADDING_STEP { len.next_multiple_of(PADDING_STEP) } else { len.next_power_of_two() }
 }
 
-impl Nodes {
-    pub(super) fn of(head: &Head<'_>) -> Nodes {
-        Nodes { tree: head.tree, last_number: head.last_number, ..Nodes::default() }
-    }
-
-    pub(super) fn tree(&self) -> Option<TreeId> {
-        self.tree
-    }
-
-    pub(super) fn memory(&self) -> usize {
-        self.memory.get()
-    }
-
-    pub(super) fn set_memory(&self, bytes: usize) {
-        self.memory.set(bytes);
-    }
-
-    pub(super) fn add_memory(&self, bytes: usize) {
-        self.memory.set(self.memory.get().saturating_add(bytes));
-    }
-
-    /// Reads the node that a link names, which must have this many levels.
-    pub(super) fn load(&self, cx: &mut Evaluation<'_>, link: Link, levels: u64) -> Evaluated<Node> {
-        let name = self.tree.expect("a tree with stored links has an id").node(link.number).0;
-        let (key, mut found) = (Key::new(Space::NODES, &name), None);
-        cx.view.fetch(key, &mut |it| found = (it.revision == link.revision).then(|| Node::decode(it.value)))?;
-        let node = found.ok_or_else(|| Fault::Missing(vec![key.to_buf()]))?;
-        let node = node.filter(|(node, count)| (node.levels(), *count) == (levels, link.count));
-        let (node, _) = node.ok_or_else(|| malformed(&name))?;
-        cx.spend(Limit::Work, node.work())?;
-        self.add_memory(node.memory());
-        Ok(node)
-    }
-
-    pub(super) fn remove(&mut self, link: Link) {
-        self.removed.extend(Some(link.number).filter(|number| *number != Link::UNSAVED));
-    }
-
-    /// Deletes the removed nodes, and the anchor if `were_all`.
-    pub(super) fn delete_removed(&mut self, cx: &mut Evaluation<'_>, were_all: bool) -> Evaluated<()> {
-        let Some(tree) = self.tree else { return Ok(()) };
-        std::mem::take(&mut self.removed)
-            .into_iter()
-            .try_for_each(|number| cx.delete_record(tree.node(number).key().to_buf()))?;
-        if !were_all {
-            return Ok(());
-        }
-        *self = Nodes { memory: self.memory.clone(), ..Nodes::default() };
-        tree.require_anchor(cx)?;
-        cx.delete_record(tree.anchor().to_buf())
-    }
-
-    /// Writes a node, and the anchor if it is the first. Returns the updated link.
-    #[inline]
-    pub(super) fn save(
-        &mut self,
-        cx: &mut Evaluation<'_>,
-        owner: &KeyBuf,
-        link: Link,
-        node: &Node,
-        saving: Saving,
-    ) -> Evaluated<Link> {
-        let tree = self.tree.unwrap_or_else(|| cx.new_tree_id());
-        if self.tree.replace(tree).is_none() {
-            tree.set_owner(cx, owner.as_key())?;
-        }
-        self.last_number += u64::from(link.number == Link::UNSAVED);
-        let number = if link.number == Link::UNSAVED { self.last_number } else { link.number };
-        cx.spend(Limit::Work, node.work())?;
-        match saving {
-            Saving::Pending => cx.pay_for_record(size_of::<NodeId>() + padded_len(node.encoded_len()))?,
-            _ => cx.put_record(tree.node(number).key().to_buf(), ValueType::String, padded(&[], node), 0)?,
-        }
-        Ok(Link { number, revision: cx.context.revision, ..link })
-    }
-
-    /// Returns the effect that writes a pending node.
-    pub(super) fn effect(&self, link: Link, node: &Node) -> Option<Effect> {
-        let key = self.tree?.node(link.number).key().to_buf();
-        Some(Effect::Put { key, value_type: ValueType::String, value: padded(&[], node), expires_at_ms: 0 })
-    }
-
-    pub(super) fn encode_head(&self, elements: u64, data_len: u64, metadata: &[u8], root: &Node) -> Bytes {
-        let mut start = smallvec::SmallVec::<[u8; 128]>::from_slice(&[self.tree.is_some().into()]);
-        if let Some(TreeId(id)) = self.tree {
-            start.extend_from_slice(&id);
-            varint::put(&mut start, self.last_number);
-        }
-        [elements, data_len, metadata.len() as u64].into_iter().for_each(|number| varint::put(&mut start, number));
-        start.extend_from_slice(metadata);
-        padded(&start, root)
-    }
-}
-
-fn padded_len(len: usize) -> usize {
-    len.next_power_of_two().min(len.next_multiple_of(PADDING_STEP))
-}
-
-fn padded(start: &[u8], node: &Node) -> Bytes {
-    let len = padded_len(start.len() + node.encoded_len());
-    let mut value = Vec::with_capacity(len);
-    value.extend_from_slice(start);
-    node.encode(&mut value);
+/// Appends a node to the start of a value, and pads that.
+pub(super) fn encode_padded(value: &mut Vec<u8>, node: &Node) {
+    let len = padded_len(value.len() + node.encoded_len());
+    node.encode(value);
     value.resize(len, 0);
-    value.into()
 }
 
 /// Returns the fault for a record that has valid checksums but cannot be decoded.

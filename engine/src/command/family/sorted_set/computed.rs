@@ -3,7 +3,7 @@
 use super::stored::{BY_MEMBER, encode, score_key, score_of};
 use super::{Aggregate, count, listing, on, push};
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::{Tree, WORK_PER_ENTRY};
+use crate::command::evaluation::tree::{OpenTree, Tree, WORK_PER_ENTRY};
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::collection::{member_hash, member_key, member_of, pay_for_sort};
@@ -18,22 +18,22 @@ use bytes::Bytes;
 use std::ops::Range;
 
 /// A set or a sorted set. The first `len` entries of its tree are its members, in the order of their hashes.
-pub(super) struct Operand {
-    tree: Tree,
+pub(super) struct Operand<'a> {
+    tree: OpenTree<'a>,
     prefix: &'static [u8],
     len: u64,
     weight: f64,
 }
 
-impl Operand {
+impl<'a> Operand<'a> {
     /// Opens the operands, smallest first if the operator allows it. Redis adds scores in that order too, which affects
     /// their rounding.
     pub(super) fn open_all(
-        cx: &mut Evaluation<'_>,
+        cx: &mut Evaluation<'a>,
         keys: &[Bytes],
         weights: &[Double],
         operator: SetOperator,
-    ) -> Evaluated<Vec<Operand>> {
+    ) -> Evaluated<Vec<Operand<'a>>> {
         let mut operands = Vec::new();
         for (index, key) in keys.iter().enumerate() {
             let is_set = cx.lookup(key)?.is_some_and(|stored| stored.value_type == ValueType::Set);

@@ -2,17 +2,16 @@
 
 use super::{Edge, Page, Selection, count};
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::tree::{OpenTree, Tree};
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
-use crate::command::family::collection::{MemberScan, member_key, member_of};
+use crate::command::family::collection::{MemberScan, ShortBytes, concat, member_key, member_of};
 use crate::command::family::double::Double;
 use crate::command::range::Order;
 use crate::command::reply::sequence::Item;
 use crate::command::sizes::Limit;
 use crate::key::ValueType;
 use bytes::Bytes;
-use smallvec::SmallVec;
 use std::ops::Range;
 
 /// The prefixes of the two indexes.
@@ -42,11 +41,9 @@ pub(super) fn score_of(value: &[u8]) -> f64 {
 }
 
 /// Returns a key of the score index.
-pub(super) fn score_key(encoded: u64, member: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut key = SmallVec::from_slice(BY_SCORE);
-    key.extend_from_slice(&encoded.to_be_bytes());
-    key.extend_from_slice(member);
-    key
+#[inline]
+pub(super) fn score_key(encoded: u64, member: &[u8]) -> ShortBytes {
+    concat([BY_SCORE, &encoded.to_be_bytes(), member])
 }
 
 fn unprefixed(key: &[u8]) -> &[u8] {
@@ -54,10 +51,10 @@ fn unprefixed(key: &[u8]) -> &[u8] {
 }
 
 /// One command's working copy of a sorted set.
-pub(in crate::command) struct SortedSet(Tree);
+pub(in crate::command) struct SortedSet<'a>(OpenTree<'a>);
 
-impl SortedSet {
-    pub(in crate::command) fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<SortedSet> {
+impl<'a> SortedSet<'a> {
+    pub(in crate::command) fn open(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<SortedSet<'a>> {
         Tree::open(cx, key, ValueType::SortedSet).map(SortedSet)
     }
 
@@ -84,7 +81,8 @@ impl SortedSet {
 
     /// Returns the encoded score and the member at a rank.
     fn at(&mut self, cx: &mut Evaluation<'_>, rank: u64) -> Evaluated<(u64, &[u8])> {
-        self.0.at(cx, self.len() + rank).map(|(key, _)| split(unprefixed(key)))
+        let rank = self.len() + rank;
+        self.0.at(cx, rank).map(|(key, _)| split(unprefixed(key)))
     }
 
     /// Returns an entry of the member index.
@@ -147,7 +145,8 @@ impl SortedSet {
         order: Order,
         mut visit: impl FnMut(&mut Evaluation<'_>, &[u8], f64) -> Evaluated<Walk>,
     ) -> Evaluated<()> {
-        self.0.walk(cx, self.len() + ranks.start..self.len() + ranks.end, order, |cx, key, _| {
+        let len = self.len();
+        self.0.walk(cx, len + ranks.start..len + ranks.end, order, |cx, key, _| {
             let (encoded, member) = split(unprefixed(key));
             visit(cx, member, decode(encoded))
         })
@@ -171,26 +170,31 @@ impl SortedSet {
         )
     }
 
-    /// Sets the score of a member whose present score is `old`. Returns whether that is a change.
-    pub(super) fn replace(
+    /// Sets a member's score to what `choose` returns for its present one, unless that is `None`. Returns whether that
+    /// is a change.
+    #[inline]
+    pub(super) fn update(
         &mut self,
         cx: &mut Evaluation<'_>,
         member: &[u8],
-        old: Option<f64>,
-        new: f64,
+        choose: impl FnOnce(Option<f64>) -> Evaluated<Option<f64>>,
     ) -> Evaluated<bool> {
-        match old {
-            Some(old) if old == new => return Ok(false),
-            Some(old) => _ = self.0.remove(cx, &score_key(encode(old), member))?,
-            None => {}
+        let key = member_key(BY_MEMBER, member);
+        let cursor = self.0.seek(cx, &key)?;
+        let old = cursor.value().map(score_of);
+        let Some(new) = choose(old)?.filter(|new| old != Some(*new)) else { return Ok(false) };
+        cursor.set(cx, &encode(new).to_be_bytes())?;
+        if let Some(old) = old {
+            self.0.remove(cx, &score_key(encode(old), member))?;
         }
-        self.0.put(cx, &member_key(BY_MEMBER, member), &encode(new).to_be_bytes())?;
         self.0.put(cx, &score_key(encode(new), member), &[])
     }
 
     pub(super) fn remove(&mut self, cx: &mut Evaluation<'_>, member: &[u8]) -> Evaluated<()> {
-        let Some(score) = self.score(cx, member)? else { return Ok(()) };
-        self.0.remove(cx, &member_key(BY_MEMBER, member))?;
+        let key = member_key(BY_MEMBER, member);
+        let cursor = self.0.seek(cx, &key)?;
+        let Some(score) = cursor.value().map(score_of) else { return Ok(()) };
+        cursor.remove(cx)?;
         self.0.remove(cx, &score_key(encode(score), member)).map(drop)
     }
 

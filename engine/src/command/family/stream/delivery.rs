@@ -56,12 +56,12 @@ pub(super) fn read(
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) })
 }
 
-fn open_for_read<'a>(
+fn open_for_read<'s, 't>(
     cx: &mut Evaluation<'_>,
-    stream: &'a mut Stream,
+    stream: &'s mut Stream<'t>,
     key: &[u8],
     group: &[u8],
-) -> Evaluated<ConsumerGroup<'a>> {
+) -> Evaluated<ConsumerGroup<'s, 't>> {
     let missing = || no_key_or_group(key, group, " in XREADGROUP with GROUP option").into();
     ConsumerGroup::open(cx, stream, group)?.ok_or_else(missing)
 }
@@ -103,7 +103,7 @@ impl Reader {
     fn read_new(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut ConsumerGroup<'_>,
+        group: &mut ConsumerGroup<'_, '_>,
         count: u64,
         portion: &mut Portion,
     ) -> Evaluated<Option<Sequence>> {
@@ -129,7 +129,7 @@ impl Reader {
     fn read_pending(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut ConsumerGroup<'_>,
+        group: &mut ConsumerGroup<'_, '_>,
         after: StreamId,
         count: u64,
         portion: &mut Portion,
@@ -159,7 +159,7 @@ impl Claim {
     pub(super) fn listed(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut ConsumerGroup<'_>,
+        group: &mut ConsumerGroup<'_, '_>,
         ids: &[StreamId],
         last_id: StreamId,
     ) -> Evaluated {
@@ -184,7 +184,7 @@ impl Claim {
     pub(super) fn scan(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut ConsumerGroup<'_>,
+        group: &mut ConsumerGroup<'_, '_>,
         first: StreamId,
         count: u64,
     ) -> Evaluated {
@@ -217,7 +217,7 @@ impl Claim {
     fn attempt(
         &self,
         cx: &mut Evaluation<'_>,
-        group: &mut ConsumerGroup<'_>,
+        group: &mut ConsumerGroup<'_, '_>,
         id: StreamId,
         claimed: &mut Sequence,
     ) -> Evaluated<bool> {

@@ -3,7 +3,7 @@
 use super::id::Path;
 use super::{Interval, Keep, NewId, StreamId, Trim, fail};
 use crate::command::encoding::varint;
-use crate::command::evaluation::tree::Tree;
+use crate::command::evaluation::tree::{OpenTree, Tree};
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::family::portion::Portion;
@@ -33,8 +33,8 @@ pub(super) struct Counters {
 }
 
 /// One command's working copy of a stream.
-pub(super) struct Stream {
-    pub(super) tree: Tree,
+pub(super) struct Stream<'a> {
+    pub(super) tree: OpenTree<'a>,
     counters: Counters,
     saved: Counters,
 }
@@ -43,8 +43,8 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, Vec::with_capacity(64)).expect("it is plain data")
 }
 
-impl Stream {
-    pub(super) fn open(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated<Stream> {
+impl<'a> Stream<'a> {
+    pub(super) fn open(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<Stream<'a>> {
         let tree = Tree::open(cx, key, ValueType::Stream)?;
         let counters =
             if tree.exists() { postcard::from_bytes(tree.metadata()).ok() } else { Some(Counters::default()) };
@@ -54,7 +54,8 @@ impl Stream {
 
     pub(super) fn save(mut self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         if self.counters != self.saved {
-            self.tree.set_metadata(encode(&self.counters));
+            let mut buffer = [0; size_of::<Counters>() / 8 * varint::MAX_LEN];
+            self.tree.set_metadata(postcard::to_slice(&self.counters, &mut buffer).expect("it has only numbers"));
         }
         self.tree.save_counting(cx, self.counters.len)
     }

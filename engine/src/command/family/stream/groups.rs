@@ -64,8 +64,8 @@ impl Deliveries {
 type Pending<Name = Bytes> = (Name, Deliveries);
 
 /// A consumer group of an open stream.
-pub(super) struct ConsumerGroup<'a> {
-    pub(super) stream: &'a mut Stream,
+pub(super) struct ConsumerGroup<'s, 't> {
+    pub(super) stream: &'s mut Stream<'t>,
     key: Path,
     state: State,
 }
@@ -76,12 +76,12 @@ fn get<T: DeserializeOwned>(cx: &mut Evaluation<'_>, tree: &mut Tree, key: &[u8]
     postcard::from_bytes(value).map(Some).map_err(|_| tree.malformed().into())
 }
 
-impl<'a> ConsumerGroup<'a> {
+impl<'s, 't> ConsumerGroup<'s, 't> {
     pub(super) fn open(
         cx: &mut Evaluation<'_>,
-        stream: &'a mut Stream,
+        stream: &'s mut Stream<'t>,
         name: &[u8],
-    ) -> Evaluated<Option<ConsumerGroup<'a>>> {
+    ) -> Evaluated<Option<ConsumerGroup<'s, 't>>> {
         let key = Path::groups().bytes(name);
         Ok(get(cx, &mut stream.tree, &key)?.map(|state| ConsumerGroup { stream, key, state }))
     }

@@ -76,7 +76,10 @@ pub(super) fn groups(cx: &mut Evaluation<'_>, stream: &mut Stream, full: Option<
 }
 
 /// Returns the consumers by name, each with its number of pending entries.
-fn list_consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>) -> Evaluated<Vec<(Bytes, Consumer, u64)>> {
+fn list_consumers(
+    cx: &mut Evaluation<'_>,
+    group: &mut ConsumerGroup<'_, '_>,
+) -> Evaluated<Vec<(Bytes, Consumer, u64)>> {
     let path = group.consumers();
     let all = path.ranks(cx, &mut group.stream.tree)?.map(|rank| {
         let name = path.name_at(cx, &mut group.stream.tree, rank)?;
@@ -86,7 +89,7 @@ fn list_consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>) -> Eva
     all.collect()
 }
 
-pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>, full: Option<u64>) -> Evaluated {
+pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_, '_>, full: Option<u64>) -> Evaluated {
     let reports = list_consumers(cx, group)?.into_iter().map(|(name, consumer, pending)| {
         let (mut fields, pending) = (vec![("name", Reply::Bytes(name))], Reply::count(pending));
         if let Some(count) = full {
@@ -104,7 +107,7 @@ pub(super) fn consumers(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>, 
     reports.collect::<Evaluated<_>>().map(Reply::Array)
 }
 
-pub(super) fn pending_summary(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_>) -> Evaluated {
+pub(super) fn pending_summary(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup<'_, '_>) -> Evaluated {
     let (path, tree) = (group.pending_ids(None), &mut group.stream.tree);
     let ranks = path.ranks(cx, tree)?;
     if ranks.is_empty() {
@@ -119,7 +122,7 @@ pub(super) fn pending_summary(cx: &mut Evaluation<'_>, group: &mut ConsumerGroup
 
 pub(super) fn pending(
     cx: &mut Evaluation<'_>,
-    group: &mut ConsumerGroup<'_>,
+    group: &mut ConsumerGroup<'_, '_>,
     ids: Interval,
     count: u64,
     consumer: Option<&[u8]>,
@@ -133,7 +136,7 @@ pub(super) fn pending(
 
 fn full_pending(
     cx: &mut Evaluation<'_>,
-    group: &mut ConsumerGroup<'_>,
+    group: &mut ConsumerGroup<'_, '_>,
     consumer: Option<Consumer>,
     count: u64,
 ) -> Evaluated {
@@ -143,7 +146,7 @@ fn full_pending(
 /// Replies with up to `count` rows. `time` returns what a row shows for a delivery time, or `None` to skip the row.
 fn pending_rows(
     cx: &mut Evaluation<'_>,
-    group: &mut ConsumerGroup<'_>,
+    group: &mut ConsumerGroup<'_, '_>,
     consumer: Option<Consumer>,
     ids: Interval,
     count: u64,

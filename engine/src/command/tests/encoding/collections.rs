@@ -16,7 +16,7 @@ pub(super) fn scan() -> MemberScan {
 pub(super) fn hash() -> Vec<HashCommand> {
     let field = || "field".into();
     let mut all = vec![
-        HashOperation::Set { entries: vec![(field(), "value".into())], counts: true },
+        HashOperation::Set { entries: vec![(field(), "value".into())].into(), counts: true },
         HashOperation::Create { field: field(), value: "value".into() },
         HashOperation::Delete { fields: keys() },
         HashOperation::Increment { field: field(), by: -2 },
@@ -36,7 +36,7 @@ pub(super) fn hash() -> Vec<HashCommand> {
 pub(super) fn list() -> Vec<ListCommand> {
     let (element, side) = (|| "element".into(), Side::Right);
     let operations = [
-        ListOperation::Push { side, elements: keys(), only_if_exists: false },
+        ListOperation::Push { side, elements: keys().into(), only_if_exists: false },
         ListOperation::Pop { side, count: Some(2) },
         ListOperation::Insert { side, pivot: "pivot".into(), element: element() },
         ListOperation::Set { index: Some(-2), element: element() },

@@ -33,6 +33,7 @@ pub(super) fn mend(
     interrupt: &Interrupt,
 ) -> Result<bool, Fault> {
     let (store, mut reached, mut has_dropped) = (engine.store(), Parts::default(), false);
+    store.write_back_all()?;
     for segment in 0..store.segment_count() {
         for key in keys_in(store, segment, |_, value_type| value_type != ValueType::String)? {
             interrupt.check()?;

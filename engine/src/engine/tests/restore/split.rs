@@ -62,7 +62,7 @@ impl Source {
         let mut source = Source::new(slots);
         for (number, key) in [(1, "a"), (3, "b")].map(|(number, key)| (number, Bytes::from(key))) {
             let (side, elements) = (Side::Left, vec![Bytes::from("element"); 20]);
-            let operation = ListOperation::Push { side, elements, only_if_exists: false };
+            let operation = ListOperation::Push { side, elements: elements.into(), only_if_exists: false };
             source.run(&Command::new(database, ListCommand::One { key: key.clone(), operation }), context(number));
             let slot = DeliverySlot([number as u8; 16]);
             let take = DeliveryCommand::Take { keys: vec![key], is_kept: vec![true], side, slot, names_key: false };

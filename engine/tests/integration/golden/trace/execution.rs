@@ -102,7 +102,7 @@ impl Execution {
                 _ => {}
             }
         }
-        let digest = self.engine.store().digests().into_iter().fold(0, u64::wrapping_add);
+        let digest = self.engine.store().digests().unwrap().into_iter().fold(0, u64::wrapping_add);
         let observation = Observation {
             footprint_hash: truncate(Hasher::default().footprint(command).0.digest()),
             reply_hash: truncate(hasher.reply(&reply).0.digest()),

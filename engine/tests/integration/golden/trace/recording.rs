@@ -277,7 +277,10 @@ fn churn(recorder: &mut Recorder<'_>, value_type: ValueType) {
             change(recorder, added, count.min(20));
         }
     }
-    assert!(recorder.execution.engine.store().key_count_in(Space::NODES) > 200, "a tree of at least three levels");
+    // Nodes are counted only once they have been written back.
+    recorder.execution.engine.store().disturb(0).unwrap();
+    let nodes = recorder.execution.engine.store().key_count_in(Space::NODES);
+    assert!(nodes > 200, "a {value_type:?} of {nodes} nodes may have fewer than three levels");
     recorder.run(KeyspaceCommand::Read { keys: vec![key.clone()], types: vec![value_type] });
     for _ in 0..500 {
         if change(recorder, added, 200) == 0 {
@@ -300,14 +303,18 @@ fn changes(value_type: ValueType, key: &Bytes, numbers: std::ops::Range<u64>, le
         ValueType::String | ValueType::ChunkedString => Vec::new(),
         ValueType::Hash => [
             HashOperation::Delete { fields: members },
-            HashOperation::Set { entries: vec![(member(first), member(len))], counts: true },
+            HashOperation::Set { entries: vec![(member(first), member(len))].into(), counts: true },
         ]
         .map(|operation| HashCommand { key: key.clone(), operation }.into())
         .into(),
         ValueType::List => [
             ListOperation::Pop { side, count: Some(count) },
             ListOperation::Trim(Indexes { start: count as i64, stop: -(count as i64) }),
-            ListOperation::Push { side: Side::Left, elements: vec![member(70); count as usize], only_if_exists: true },
+            ListOperation::Push {
+                side: Side::Left,
+                elements: vec![member(70); count as usize].into(),
+                only_if_exists: true,
+            },
             ListOperation::Insert { side, pivot: member(first), element: member(70) },
             ListOperation::Set { index: Some(rank), element: member(len) },
             ListOperation::Remove { element: member(70), count: rank % 5 - 2 },

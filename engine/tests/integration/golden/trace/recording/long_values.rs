@@ -100,7 +100,7 @@ pub(super) fn long_elements(recorder: &mut Recorder<'_>) {
     }
     let set = |field_len, value_len| {
         let entries = vec![(long(field_len), long(value_len))];
-        HashCommand { key: "hash".into(), operation: HashOperation::Set { entries, counts: true } }
+        HashCommand { key: "hash".into(), operation: HashOperation::Set { entries: entries.into(), counts: true } }
     };
     assert!(!recorder.run(set(MAX_VALUE_LEN, MAX_VALUE_LEN)).is_failure());
     assert!(recorder.run(set(MAX_VALUE_LEN + ENTRY_MARGIN, MAX_VALUE_LEN + ENTRY_MARGIN)).is_failure());

@@ -3,7 +3,7 @@
 use crate::command::evaluation::budget::Budget;
 use crate::command::execution::evaluate_part;
 use crate::command::family::list::{ListOperation, Side};
-use crate::command::{Command, Context, Limit, ListCommand, OpenTrees};
+use crate::command::{Command, Context, Limit, ListCommand, PrivateTrees};
 use crate::position::Revision;
 use crate::testing::state::MapState;
 use crate::testing::strategies::{MAX_VALUE_LEN, history};
@@ -16,7 +16,7 @@ const LIMITS: [Limit; 5] = [Limit::Work, Limit::ReplyBytes, Limit::WrittenBytes,
 #[derive(Default)]
 struct Comparison {
     state: MapState,
-    trees: OpenTrees,
+    trees: PrivateTrees,
     tree_ids: u32,
 }
 
@@ -65,7 +65,7 @@ proptest! {
         for (side, count) in moves {
             let side = [Side::Left, Side::Right][side];
             let operation = match usize::try_from(count) {
-                Ok(count) => ListOperation::Push { side, elements: vec!["element".into(); count], only_if_exists: false },
+                Ok(count) => ListOperation::Push { side, elements: vec!["element".into(); count].into(), only_if_exists: false },
                 Err(_) => ListOperation::Pop { side, count: Some(count.unsigned_abs()) },
             };
             comparison.execute(&ListCommand::One { key: "list".into(), operation }.into(), context, None);

@@ -31,6 +31,9 @@ const REPORT_TICKS: u64 = 5;
 /// The longest time for which a write may wait in the end, in milliseconds. A replica that is stuck rebuilds itself
 /// after 30 s.
 const PATIENCE_MS: u64 = 60_000;
+/// A replica with more unexecuted batches is behind. It may report that it serves with many more, which can fill a
+/// small disk.
+const MAX_LAG: u64 = 64;
 /// The number of the longest values that the cluster must accept in the end.
 const PROBES: u64 = 12;
 
@@ -221,7 +224,11 @@ impl World {
                 self.run_for(1)?;
                 continue;
             }
-            let is_behind = self.machines[at].process.as_ref().is_some_and(|it| it.node.status().is_recovering());
+            let is_behind = self.machines[at].process.as_ref().is_some_and(|it| {
+                let status = it.node.status();
+                status.is_recovering()
+                    || status.own().is_some_and(|own| own.decided.get() > own.executed.get() + MAX_LAG)
+            });
             let operation = self.clients.next_operation();
             match self.admit(at, operation, &request) {
                 Ok(()) => self.client_sends(0, at, operation, request.clone())?,

@@ -114,7 +114,7 @@ fn collections_of_four_times_the_memory_survive_kills_a_handoff_and_a_repair() {
     let log = || cluster.server(late).log();
     wait_until("the end of the hand-off", || log().contains("hand-off complete") && is_ready(&cluster, late), log);
 
-    // Writes find the damage while other nodes of their trees are dirty.
+    // Writes find the corruption while other nodes of their trees are dirty.
     let damaged = cluster.follower();
     cluster.checkpoint(damaged);
     let segments = files(&cluster.server(damaged).data().join("segments"));

@@ -42,8 +42,9 @@ const NESTED_LAYERS: [&[&str]; 4] = [
     &["client/recovery", "client/secret", "client/show", "commands/*", "config/*", "process/*", "terminal/*"],
 ];
 
-/// The files that may contain unsafe blocks, at most one per crate. Each explains why at its top.
-const UNSAFE_FILES: [&str; 2] = ["engine/src/env/map.rs", "server/src/net/send_queue.rs"];
+/// The files that may contain unsafe blocks. Each explains why at its top.
+const UNSAFE_FILES: [&str; 3] =
+    ["engine/src/env/map.rs", "server/src/net/send_queue.rs", "server/src/script/lua/direct.rs"];
 
 // These words are split so that this file does not match its own checks.
 const UNSAFE: &str = concat!("un", "safe");

@@ -194,6 +194,11 @@ impl<'a> ReplyWriter<'a> {
         self.out.len()
     }
 
+    /// Discards what was written since [`ReplyWriter::buffered_len`] returned `len`.
+    pub fn truncate(&mut self, len: usize) {
+        self.out.truncate(len);
+    }
+
     fn decimal(&mut self, text: &[u8]) {
         match self.version {
             ProtocolVersion::Resp2 => self.bulk(text),

@@ -2,14 +2,20 @@
 //!
 //! All scripts share one VM. Everything that a script can reach is read-only or is replaced before the next script, so
 //! no state passes between them. The prelude lists what they can reach.
+//!
+//! Values cross into and out of the VM on two paths. The safe path uses mlua, and handles every case. The [direct] path
+//! is a shortcut for the common ones.
 
 mod compiler;
 mod dialect;
+mod direct;
 mod environment;
 mod errors;
 mod from_lua;
 mod libraries;
 mod limits;
+mod literals;
+mod run;
 mod to_lua;
 
 #[cfg(test)]
@@ -19,13 +25,14 @@ pub(super) use compiler::check_source_len;
 pub use compiler::{MAX_SOURCE_LEN, Script};
 
 use crate::redis::RequestError;
-use crate::resp::{Arguments, Frame, ProtocolVersion, ReplyWriter};
+use crate::resp::{Arguments, Frame, ReplyWriter};
 use bytes::Bytes;
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
-use limits::{MAX_MEMORY, Reservation, ScriptLimits, check_limits, out_of_memory};
-use mlua::{Lua, LuaOptions, MultiValue, StdLib, Value};
+use limits::{MAX_MEMORY, ScriptLimits, check_limits, out_of_memory};
+use mlua::{Lua, LuaOptions, StdLib, Value};
+use run::Run;
 use sha1::{Digest, Sha1};
 use skink_engine::env::memory::MemoryBudget;
 use std::rc::Rc;
@@ -71,19 +78,33 @@ pub struct Vm {
     environment: Environment,
     encoder: ReplyEncoder,
     limits: Rc<ScriptLimits>,
+    has_direct_path: bool,
     lua: Lua,
 }
 
 impl Vm {
     /// Creates a VM. `Err` is an error reply.
     pub fn new() -> mlua::Result<Vm> {
+        Vm::create(true)
+    }
+
+    /// Creates a VM that uses only the safe path, with which tests compare the direct path.
+    pub fn without_direct_path() -> mlua::Result<Vm> {
+        Vm::create(false)
+    }
+
+    fn create(has_direct_path: bool) -> mlua::Result<Vm> {
         let standard = StdLib::COROUTINE | StdLib::MATH | StdLib::OS | StdLib::STRING | StdLib::TABLE;
         let lua = Lua::new_with(standard, LuaOptions::new())?;
         let limits = ScriptLimits::install(&lua);
         libraries::install(&lua)?;
-        let environment = Environment::install(&lua)?;
+        if has_direct_path {
+            direct::install_interrupt(&lua);
+            libraries::install_direct_path(&lua)?;
+        }
+        let environment = Environment::install(&lua, has_direct_path)?;
         let encoder = ReplyEncoder::new(&lua)?;
-        Ok(Vm { cache: Cache::default(), environment, encoder, limits, lua })
+        Ok(Vm { cache: Cache::default(), environment, encoder, limits, has_direct_path, lua })
     }
 
     /// Returns the bytes of the heap.
@@ -132,37 +153,25 @@ impl Vm {
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), Abort> {
         libraries::reset(&self.lua);
-        self.limits.enforce(&self.lua, || {
-            let result =
-                self.environment.enter(&self.lua, keys, arguments).and_then(|()| self.call(script, host, reply));
+        let run = Run::new(&self.lua, &self.limits, host);
+        let direct = self.has_direct_path.then_some(&run);
+        let result = self.limits.enforce(&self.lua, || {
+            let result = self.environment.enter(&self.lua, direct, keys, arguments);
+            let result = result.and_then(|()| self.call(script, &run, reply));
             result.and(self.environment.leave(&self.lua))
-        })
+        });
+        run.resume_panic();
+        result
     }
 
-    fn call(&self, script: &Script, host: &mut dyn Host, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
-        let protocol = |is_resp3| if is_resp3 { ProtocolVersion::Resp3 } else { ProtocolVersion::Resp2 };
-        // Returns the result, and whether it is an error table. The interrupt at its call has checked the limits.
-        let serve = |lua: &Lua, (is_acl_check, is_resp3, values): (bool, bool, MultiValue)| {
-            let frame = match from_lua::arguments(lua, &values, self.limits.max_memory())? {
-                Err(text) => Frame::error(text),
-                Ok(arguments) if is_acl_check => {
-                    host.is_allowed(arguments).map_or_else(|error| Frame::error(error.to_string()), Frame::Boolean)
-                }
-                Ok(arguments) => host.call(arguments).map_err(|abort| limits::abort(lua, abort))?,
-            };
-            let value = to_lua::convert(lua, &frame, protocol(is_resp3))?;
-            Ok((value, matches!(frame, Frame::Error(_))))
-        };
-        let (succeeded, result, line, is_resp3): (bool, Value, Option<usize>, bool) = self.lua.scope(|scope| {
-            let reservation = Reservation::new(&self.lua, 1);
-            let serve = scope.create_function_mut(serve)?;
-            drop(reservation);
-            self.environment.runner.call((&script.function, serve))
-        })?;
-        if succeeded {
-            return self.encoder.write(&self.lua, &result, protocol(is_resp3), reply);
+    fn call(&self, script: &Script, run: &Run<'_>, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
+        let (succeeded, result, line): (bool, Value, Option<usize>) =
+            direct::with_current(run, || self.environment.runner.call(&script.function))?;
+        if !succeeded {
+            reply.error(errors::reply(&result, &script.sha, line));
+        } else if !self.has_direct_path || from_lua::write_directly(run, &result, reply).is_none() {
+            self.encoder.write(&self.lua, &result, run.version(), reply)?;
         }
-        reply.error(errors::reply(&result, &script.sha, line));
         Ok(())
     }
 }

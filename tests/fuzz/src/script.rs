@@ -1,4 +1,5 @@
-//! Lua scripts: arbitrary source, and arbitrary data through the libraries and the conversions.
+//! Lua scripts: arbitrary source, and arbitrary data through the libraries and the conversions, on both the
+//! direct and the safe path.
 
 use bytes::{Bytes, BytesMut};
 use skink_server::redis::RequestError;
@@ -10,7 +11,13 @@ use std::time::Duration;
 
 /// Decodes `ARGV[1]` in every way, and passes each result to every encoder, to a command and to the client.
 const CONVERSIONS: &str = "
-    local data, results = ARGV[1], {}
+    local data, results, has_table_key = ARGV[1], {}, false
+    local function inspect(value)
+        for key, field in pairs(type(value) == 'table' and value or {}) do
+            has_table_key = has_table_key or type(key) == 'table'
+            inspect(field)
+        end
+    end
     redis.setresp(2 + #data % 2)
     local format, rest = data:match('([^|]*)|?(.*)')
     local function pack(...) return struct.pack(format, ...) end
@@ -22,7 +29,11 @@ const CONVERSIONS: &str = "
             table.insert(results, {{pcall(encode, first)}, {pcall(encode, first, second)}})
         end
     end
-    return results";
+    inspect(results)
+    return {has_table_key, results}";
+
+/// The start of a reply of [`CONVERSIONS`] in which a table is a key. Its address can decide which error is first.
+const HAS_TABLE_KEY: &[u8] = b"*2\r\n:1\r\n";
 
 /// Derives each reply from the bytes of the command's name.
 struct FuzzHost;
@@ -62,11 +73,20 @@ pub(crate) fn script(data: &[u8]) {
     let (flag, (running, finished)) = (cancel_flag.clone(), mpsc::channel::<()>());
     let thread = std::thread::Builder::new().stack_size(STACK_SIZE).spawn(move || {
         let mut vm = Vm::new().expect("the VM starts");
-        vm.set_cancel_flag(flag);
-        // A panic in a library ends up as an abort that names no limit.
-        if let Err(Abort::Rejected(text) | Abort::Unavailable(text)) = run(&mut vm, CONVERSIONS.as_bytes(), &data) {
-            assert!(text.contains("limit"), "{text}");
+        let mut safe_vm = Vm::without_direct_path().expect("the VM starts");
+        vm.set_cancel_flag(flag.clone());
+        safe_vm.set_cancel_flag(flag);
+        match [&mut vm, &mut safe_vm].map(|vm| run(vm, CONVERSIONS.as_bytes(), &data)) {
+            [Ok(direct), Ok(safe)] => {
+                assert!(direct.starts_with(HAS_TABLE_KEY) || sorted(direct) == sorted(safe), "the paths differ");
+            }
+            // A panic in a library ends up as an abort that names no limit.
+            results => results.into_iter().filter_map(Result::err).for_each(|abort| {
+                let (Abort::Rejected(text) | Abort::Unavailable(text)) = abort;
+                assert!(text.contains("limit"), "{text}");
+            }),
         }
+        // Arbitrary source can read the clock, addresses and the heap's size, so its replies are not compared.
         let _ = run(&mut vm, &data, &data);
         drop(running);
     });
@@ -75,14 +95,22 @@ pub(crate) fn script(data: &[u8]) {
     thread.expect("the thread starts").join().expect("the VM does not panic");
 }
 
-fn run(vm: &mut Vm, source: &[u8], data: &Bytes) -> Result<(), Abort> {
+/// Hides the order of a table's entries, which can depend on when the collector has run.
+fn sorted(mut replies: BytesMut) -> BytesMut {
+    replies.sort_unstable();
+    replies
+}
+
+/// Returns the replies in both versions of the protocol.
+fn run(vm: &mut Vm, source: &[u8], data: &Bytes) -> Result<BytesMut, Abort> {
     let script = vm.compile(sha1(source), source).map_err(|error| Abort::Rejected(error.to_string()))?;
+    let mut out = BytesMut::new();
     for version in [ProtocolVersion::Resp2, ProtocolVersion::Resp3] {
-        let (mut out, data) = (BytesMut::new(), std::slice::from_ref(data));
+        let (start, data) = (out.len(), std::slice::from_ref(data));
         vm.run(&script, data, data, &mut FuzzHost, &mut ReplyWriter::new(&mut out, version))?;
-        assert_eq!(skip_reply(&out), Some(&[][..]), "a script writes exactly one reply");
+        assert_eq!(skip_reply(&out[start..]), Some(&[][..]), "a script writes exactly one reply");
     }
-    Ok(())
+    Ok(out)
 }
 
 /// Returns what follows the first reply, or `None` if it is malformed.

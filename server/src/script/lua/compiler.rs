@@ -1,7 +1,7 @@
 //! Compiles scripts, and caches the most recently used ones.
 
 use super::errors::{SCRIPT_CHUNK, excerpt};
-use super::{Sha, dialect};
+use super::{Sha, dialect, literals};
 use crate::redis::{RequestError, invalid};
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua};
@@ -44,6 +44,7 @@ impl Script {
             };
             invalid(format!("Error compiling script (new function): user_script:{}", excerpt(message.as_bytes())))
         })?;
+        dialect::quoted_strings(&body).for_each(literals::add);
         Ok(Script { is_read_only, has_shebang, function, sha, bytecode_len })
     }
 }
@@ -59,7 +60,8 @@ pub(crate) fn check_source_len(source: &[u8]) -> Result<(), RequestError> {
 /// Returns the function and the length of its bytecode.
 ///
 /// The optimizer stays off: constant folding and inlining run outside the limits, and optimized code would cache `KEYS`
-/// and bypass the prelude's `pcall`. A leading statement keeps a `--!optimize` comment from turning it on.
+/// and bypass the prelude's `pcall`. It would also share closures between runs, and they would keep the upvalues of the
+/// first run alive beyond any memory limit. A leading statement keeps a `--!optimize` comment from turning it on.
 fn load(lua: &Lua, source: &[u8]) -> mlua::Result<(Function, usize)> {
     let bytecode = Compiler::new().set_optimization_level(0).compile([b"do end ", source].concat())?;
     let function = lua.load(&bytecode).set_name(SCRIPT_CHUNK).set_mode(ChunkMode::Binary).into_function()?;

@@ -32,6 +32,14 @@ pub(super) fn translate(source: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Returns the text between the quotes of each quoted string.
+pub(super) fn quoted_strings(source: &[u8]) -> impl Iterator<Item = &[u8]> {
+    tokens(source).filter_map(|(token, text)| match (token, text) {
+        (Token::QuotedString, [_, contents @ .., _]) => Some(contents),
+        _ => None,
+    })
+}
+
 enum Token<'a> {
     Comment,
     QuotedString,

@@ -1,13 +1,15 @@
 //! The global variables of scripts: runs the prelude, and supplies the functions that it cannot express in Lua.
 
+use super::direct::{self, Stack};
 use super::errors::{self, PRELUDE_CHUNK};
 use super::limits::Reservation;
+use super::run::{self, Run};
 use super::{sha1, to_lua};
 use crate::redis::REDIS_VERSION;
 use crate::util::hex;
 use crate::util::log_limiter::LogLimiter;
 use bytes::Bytes;
-use mlua::{Function, Lua, LuaString, Table};
+use mlua::{Function, Lua, LuaString, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -20,7 +22,7 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    pub(super) fn install(lua: &Lua) -> mlua::Result<Environment> {
+    pub(super) fn install(lua: &Lua, has_direct_path: bool) -> mlua::Result<Environment> {
         let random_state = Rc::new(Cell::new(0));
         let drawn = random_state.clone();
         let seeded = random_state.clone();
@@ -33,7 +35,14 @@ impl Environment {
             log(&limiter, level, &errors::excerpt(&text.as_bytes()));
             Ok(())
         };
+        let with_direct_path = move |lua: &Lua, safe: Function| {
+            if has_direct_path { direct::wrap::<run::Call>(lua, safe) } else { Ok(safe) }
+        };
         let native = lua.create_table_from([
+            ("call", lua.create_function(run::call)?),
+            ("with_direct_path", lua.create_function(with_direct_path)?),
+            ("is_allowed", lua.create_function(run::is_allowed)?),
+            ("set_version", lua.create_function(run::set_version)?),
             ("translate", lua.create_function(errors::translate)?),
             ("current_line", lua.create_function(|lua, ()| Ok(errors::current_line(lua)))?),
             ("sha1hex", lua.create_function(|_, text: LuaString| Ok(hex(&sha1(&text.as_bytes()))))?),
@@ -49,11 +58,17 @@ impl Environment {
         Ok(Environment { runner, globals: lua.globals(), input_names, random_state })
     }
 
-    /// Sets `KEYS`, `ARGV` and the random seed for the next script, and freezes the globals.
-    pub(super) fn enter(&self, lua: &Lua, keys: &[Bytes], arguments: &[Bytes]) -> mlua::Result<()> {
+    /// Sets `KEYS`, `ARGV` and the random seed for the next script, and freezes the globals. With `direct`, it tries
+    /// the direct path first.
+    pub(super) fn enter(
+        &self,
+        lua: &Lua,
+        direct: Option<&Run<'_>>,
+        keys: &[Bytes],
+        arguments: &[Bytes],
+    ) -> mlua::Result<()> {
         self.random_state.set(rand::random());
-        let _reservation = Reservation::new(lua, keys.iter().chain(arguments).map(|string| string.len() + 1).sum());
-        self.set_inputs([Some(sequence(lua, keys)?), Some(sequence(lua, arguments)?)])?;
+        self.set_inputs(lua, [sequence(lua, direct, keys)?, sequence(lua, direct, arguments)?])?;
         self.globals.set_readonly(true);
         // Lets the prelude call builtins directly. Code that is loaded under this flag keeps the globals that it finds,
         // so it is set only during a run: making the table writable clears it.
@@ -63,18 +78,27 @@ impl Environment {
 
     /// Drops `KEYS` and `ARGV`, and with them whatever the script stored there.
     pub(super) fn leave(&self, lua: &Lua) -> mlua::Result<()> {
-        let _reservation = Reservation::new(lua, 0);
-        self.set_inputs([None, None])
+        self.set_inputs(lua, [Value::Nil, Value::Nil])
     }
 
-    fn set_inputs(&self, tables: [Option<Table>; 2]) -> mlua::Result<()> {
+    fn set_inputs(&self, lua: &Lua, tables: [Value; 2]) -> mlua::Result<()> {
+        let _reservation = Reservation::new(lua, 0);
         self.globals.set_readonly(false);
         self.input_names.iter().zip(tables).try_for_each(|(name, table)| self.globals.raw_set(name, table))
     }
 }
 
-fn sequence(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Table> {
-    to_lua::array(lua, strings.len(), |index| to_lua::string(lua, &strings[index]))
+fn sequence(lua: &Lua, direct: Option<&Run<'_>>, strings: &[Bytes]) -> mlua::Result<Value> {
+    let (len, input_len) = (strings.len(), strings.iter().map(|string| string.len() + 1).sum());
+    let push = |stack: &mut Stack<'_>| {
+        stack.reserve(input_len)?;
+        stack.push_array(len, len, |stack, index| stack.push_string(&strings[index]))
+    };
+    if let Some(table) = direct.and_then(|run| direct::with_stack(run, &Value::Nil, push)) {
+        return Ok(table);
+    }
+    let _reservation = Reservation::new(lua, input_len);
+    to_lua::array(lua, len, |index| to_lua::string(lua, &strings[index])).map(Value::Table)
 }
 
 /// Returns a number in `[0, 1)` from POSIX's `lrand48`, so that a seed gives the same sequence as in Redis.

@@ -1,5 +1,6 @@
 //! Gives errors the form that they have in Redis, both for a script that catches them and for the client.
 
+use super::direct::WRAPPER_NAME;
 use super::limits::{abort, out_of_memory, root_cause};
 use super::{Abort, Sha};
 use crate::util::hex;
@@ -53,14 +54,13 @@ impl LuauError<'_> {
 /// allocation failed.
 pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let (line, message) = match &error {
-        // Level 0 is this handler, level 1 the Rust function that failed, and level 2 its caller.
         Value::Error(error) => match root_cause(error) {
             Error::MemoryError(_) | Error::StackError => return Err(out_of_memory(lua)),
-            Error::RuntimeError(text) => (line_at(lua, 2), text.split("\nstack traceback:").take(1).collect()),
+            Error::RuntimeError(text) => (caller_line(lua), text.split("\nstack traceback:").take(1).collect()),
             Error::FromLuaConversionError { from, .. } => {
-                (line_at(lua, 2), format!("bad argument (unexpected {from})"))
+                (caller_line(lua), format!("bad argument (unexpected {from})"))
             }
-            other => (line_at(lua, 2), other.to_string()),
+            other => (caller_line(lua), other.to_string()),
         },
         Value::String(text) => {
             let bytes = text.as_bytes();
@@ -86,6 +86,15 @@ pub(super) fn translate(lua: &Lua, error: Value) -> mlua::Result<Value> {
 /// Returns the line that the script is executing, below the few frames of the prelude and the libraries.
 pub(super) fn current_line(lua: &Lua) -> Option<usize> {
     (1..16).find_map(|level| line_at(lua, level))
+}
+
+/// Returns the line at which the script itself has called the Rust function that failed.
+fn caller_line(lua: &Lua) -> Option<usize> {
+    // Level 0 is the message handler, level 1 the function, and level 2 its caller or its wrapper.
+    let is_wrapped = lua.inspect_stack(2, |frame| {
+        frame.source().what == "C" && frame.names().name.as_deref().map(str::as_bytes) == Some(WRAPPER_NAME.to_bytes())
+    });
+    line_at(lua, if is_wrapped == Some(true) { 3 } else { 2 })
 }
 
 fn line_at(lua: &Lua, level: usize) -> Option<usize> {

@@ -13,8 +13,9 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
+use super::direct::{self, Shortcut};
 use super::{check_limits, out_of_memory};
-use mlua::Lua;
+use mlua::{Lua, Table};
 
 /// The deepest nesting of tables that is encoded or decoded. Each level uses the native stack.
 const MAX_DEPTH: i32 = 1000;
@@ -28,6 +29,16 @@ pub(super) fn install(lua: &Lua) -> mlua::Result<()> {
     globals.raw_set("cmsgpack", msgpack::library(lua)?)?;
     globals.raw_set("bit", bit::library(lua)?)?;
     globals.raw_set("struct", structs::library(lua)?)
+}
+
+/// Adds the direct path to `cjson.encode` and `cmsgpack.unpack`.
+pub(super) fn install_direct_path(lua: &Lua) -> mlua::Result<()> {
+    fn wrap<S: Shortcut>(lua: &Lua, library: &str, name: &str) -> mlua::Result<()> {
+        let library: Table = lua.globals().raw_get(library)?;
+        library.raw_set(name, direct::wrap::<S>(lua, library.raw_get(name)?)?)
+    }
+    wrap::<json_encode::Encode>(lua, "cjson", "encode")?;
+    wrap::<msgpack::Unpack>(lua, "cmsgpack", "unpack")
 }
 
 /// Restores the default settings of `cjson`, so that no script depends on those that ran before it.

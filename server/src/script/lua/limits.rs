@@ -85,12 +85,28 @@ impl ScriptLimits {
         }
     }
 
+    /// Returns whether the script is aborted or cancelled.
+    #[inline]
+    pub(super) fn is_stopped(&self) -> bool {
+        self.abort.borrow().is_some() || self.cancel_flag.borrow().load(Ordering::Relaxed)
+    }
+
+    /// Returns whether [`check_limits`] would do anything.
+    #[inline]
+    pub(super) fn is_check_due(&self, lua: &Lua) -> bool {
+        self.is_stopped() || self.is_collection_due(lua)
+    }
+
+    fn is_collection_due(&self, lua: &Lua) -> bool {
+        lua.used_memory() > self.collection_size.get()
+    }
+
     fn check(&self, lua: &Lua) -> mlua::Result<()> {
-        if self.abort.borrow().is_some() || self.cancel_flag.borrow().load(Ordering::Relaxed) {
+        if self.is_stopped() {
             return Err(abort(lua, Abort::Rejected("script exceeded the time limit and had no effect".into())));
         }
         // Luau does not collect when an allocation fails, and its incremental collector falls behind on long strings.
-        if lua.used_memory() > self.collection_size.get() {
+        if self.is_collection_due(lua) {
             lua.gc_collect()?;
             memory::claim(Purpose::Request, CLAIM_STEP)
                 .map_err(|error| abort(lua, Abort::Rejected(error.to_string())))?;

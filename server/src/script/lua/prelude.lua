@@ -1,14 +1,14 @@
 -- Turns Luau's globals into those of a Redis script, freezes them, and returns the function that runs a script.
 
 local native = ...
-local translate = native.translate
+local call, translate = native.call, native.translate
 local error, rawget, rawlen, select, tonumber, type = error, rawget, rawlen, select, tonumber, type
 local floor, find, format, freeze, isfrozen = math.floor, string.find, string.format, table.freeze, table.isfrozen
 local luau = { gsub = string.gsub, resume = coroutine.resume, tostring = tostring, unpack = unpack, xpcall = xpcall }
 local pack = table.pack
 
--- The state of the running script.
-local host, is_resp3, error_line
+-- The line at which the running script has failed.
+local error_line
 
 -- Only listed names remain, so that an update of Luau exposes nothing new.
 local function keep(library, names)
@@ -143,17 +143,17 @@ local function as_text(value)
     return (type(value) == "string" or type(value) == "number") and tostring(value) or ""
 end
 
-function redis.call(...)
-    local result, failed = host(false, is_resp3, ...)
+redis.call = native.with_direct_path(function(...)
+    local result, failed = call(...)
     return failed and error(result) or result
-end
+end)
 
-function redis.pcall(...)
-    return (host(false, is_resp3, ...))
-end
+redis.pcall = native.with_direct_path(function(...)
+    return (call(...))
+end)
 
 function redis.acl_check_cmd(...)
-    local result, failed = host(true, true, ...)
+    local result, failed = native.is_allowed(...)
     return failed and error(result) or result
 end
 
@@ -191,7 +191,7 @@ end
 function redis.setresp(...)
     expect(select("#", ...) == 1, "redis.setresp() requires one argument.")
     expect(tonumber(...) == 2 or tonumber(...) == 3, "RESP version must be 2 or 3.")
-    is_resp3 = tonumber(...) == 3
+    native.set_version(tonumber(...) == 3)
 end
 
 -- Every write is replicated, whatever the flags.
@@ -242,13 +242,12 @@ local function locate(value)
     return translate(value)
 end
 
--- `serve(is_acl_check, is_resp3, ...)` passes a command to the host. Returns whether the script succeeded, its result
--- or error text, the line of the error, and whether the script chose RESP3.
-return function(script, serve)
-    host, is_resp3, error_line = serve, false, nil
+-- Returns whether the script succeeded, its result or error text, and the line of the error.
+return function(script)
+    error_line = nil
     local succeeded, result = luau.xpcall(script, locate)
     if not succeeded then
         result = type(result) == "table" and error_text(result) or "ERR " .. tostring(translate(result))
     end
-    return succeeded, result, error_line, is_resp3
+    return succeeded, result, error_line
 end

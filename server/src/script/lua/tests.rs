@@ -1,5 +1,7 @@
 //! Runs scripts against a fake host. Expected replies show each line break as a space.
 
+mod differential;
+
 use super::compiler::MAX_CACHED_SCRIPTS;
 use super::from_lua::MAX_DEPTH;
 use super::limits::{MAX_EXPANSION, Reservation, root_cause};
@@ -12,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use mlua::{Function, LuaString, Value};
 use skink_engine::command::{Form, Item, Sequence};
 use skink_engine::env::memory::MemoryBudget;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -34,7 +37,12 @@ impl Host for FakeHost {
             b"pairs" => sequence(Form::Pairs),
             b"members" => Frame::Set(vec![Frame::bulk("a")]),
             b"abort" => return Err(Abort::Rejected("host".into())),
+            b"panic" => panic!("the host has a bug"),
             b"unreachable" => Frame::Boolean(self.0.swap(true, Ordering::Relaxed)),
+            b"cancel" => {
+                assert!(!self.0.swap(true, Ordering::Relaxed), "a command ran after cancellation");
+                Frame::Null
+            }
             b"cancel soon" => {
                 let flag = self.0.clone();
                 thread::spawn(move || {
@@ -52,14 +60,17 @@ impl Host for FakeHost {
     }
 }
 
-fn with_vm(test: impl FnOnce(&mut Vm) + Send) {
+fn on_script_thread(test: impl FnOnce() + Send) {
     let builder = thread::Builder::new().stack_size(STACK_SIZE);
-    let run = || {
+    thread::scope(|scope| drop(builder.spawn_scoped(scope, test).unwrap()));
+}
+
+fn with_vm(test: impl FnOnce(&mut Vm) + Send) {
+    on_script_thread(|| {
         let mut vm = Vm::new().unwrap();
         vm.limits.set_max_memory(TEST_MEMORY);
         test(&mut vm);
-    };
-    thread::scope(|scope| drop(builder.spawn_scoped(scope, run).unwrap()));
+    });
 }
 
 fn run_as(vm: &mut Vm, version: ProtocolVersion, source: &str) -> String {
@@ -329,6 +340,38 @@ fn aborts_cannot_be_caught() {
 }
 
 #[test]
+fn no_command_follows_cancellation_in_a_builtin() {
+    // `sort` calls its function without an interrupt.
+    with_vm(|vm| expect(vm, "table.sort({'cancel', 'cancel', 'cancel'}, redis.call)", "time limit"));
+}
+
+#[test]
+fn host_panics_cannot_be_caught() {
+    for catcher in CATCHERS {
+        with_vm(|vm| {
+            let source = format!("local function f() redis.pcall('panic') end {catcher} while true do end");
+            let panic = catch_unwind(AssertUnwindSafe(|| run_as(vm, Resp2, &source))).unwrap_err();
+            assert_eq!(panic.downcast_ref(), Some(&"the host has a bug"));
+        });
+    }
+}
+
+#[test]
+fn next_command_does_not_get_a_reply_lost_to_stack_overflow() {
+    // At one of these depths, there is room for the direct path but not for the safe one.
+    let source = "
+        local function dive(depth) if depth == 0 then redis.call('x') else dive(depth - 1) end end
+        local overflows = 0
+        for depth = 19980, 20000 do
+            local _, problem = coroutine.resume(coroutine.create(dive), depth)
+            overflows = overflows + (type(problem) == 'string' and 1 or 0)
+            assert(redis.pcall('echo', nil).err:find('must be strings'))
+        end
+        return 0 < overflows and overflows < 20";
+    expect_replies(Resp2, &[(source, ":1")]);
+}
+
+#[test]
 fn memory_limit_can_be_raised_to_its_maximum() {
     with_vm(|vm| {
         let allocate = |mib| format!("return #('x'):rep(2^20):rep({mib}) / 2^20");
@@ -389,8 +432,8 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
     // Enough for a reservation, but not for that of a bomb.
     let large = 3 << 20;
     let bombs: [(usize, Bomb); 9] = [
-        (large, |vm, len| vm.environment.enter(&vm.lua, &[vec![0; len].into()], &[])),
-        (large, |vm, len| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); len / 16])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, None, &[vec![0; len].into()], &[])),
+        (large, |vm, len| vm.environment.enter(&vm.lua, None, &[], &vec![Bytes::new(); len / 16])),
         (large, |vm, len| reply(vm, &Frame::bulk(vec![0; len]))),
         (large, |vm, len| reply(vm, &Frame::Array(vec![Frame::bulk(vec![0; len])]))),
         (small, |vm, len| reply(vm, &Frame::Array(vec![Frame::OK; len / 32]))),
@@ -416,7 +459,7 @@ fn the_allocator_stops_a_conversion_that_does_not_fit() {
 #[test]
 fn garbage_of_a_long_conversion_stays_near_the_limit() {
     let conversions: [fn(&Vm) -> mlua::Result<()>; 2] = [
-        |vm| vm.environment.enter(&vm.lua, &[], &vec![Bytes::new(); 50_000]),
+        |vm| vm.environment.enter(&vm.lua, None, &[], &vec![Bytes::new(); 50_000]),
         |vm| reply(vm, &Frame::Array(vec![Frame::bulk(""); 50_000])),
     ];
     for convert in conversions {

@@ -2,6 +2,7 @@
 //!
 //! A script sees the same shapes as a client of the same protocol version.
 
+use super::direct::Stack;
 use super::limits::{Reservation, check_limits};
 use crate::resp::Frame;
 use crate::resp::ProtocolVersion::{self, Resp2, Resp3};
@@ -48,6 +49,43 @@ pub(super) fn convert(lua: &Lua, frame: &Frame, version: ProtocolVersion) -> Res
         _ => Reservation::new(lua, input_len(frame)),
     };
     Converter { lua, version }.frame(frame)?.into_lua(lua)
+}
+
+/// The direct path of [`convert`], for RESP2. It declines errors, because `redis.call` must raise them.
+pub(super) fn push(stack: &mut Stack<'_>, frame: &Frame) -> Option<()> {
+    if !matches!(frame, Frame::Integer(_) | Frame::Null | Frame::NullArray) {
+        stack.reserve(input_len(frame))?;
+    }
+    push_frame(stack, frame)
+}
+
+fn push_frame(stack: &mut Stack<'_>, frame: &Frame) -> Option<()> {
+    match frame {
+        Frame::Simple(text) if !text.contains(['\r', '\n']) => {
+            stack.push_map(1, 1, |stack| stack.push_string(b"ok").and_then(|()| stack.push_string(text.as_bytes())))
+        }
+        Frame::Integer(number) => stack.push_number(*number as f64),
+        Frame::Bulk(bytes) | Frame::Text(bytes) => stack.push_string(bytes),
+        Frame::Null | Frame::NullArray => stack.push_boolean(false),
+        Frame::Boolean(truth) => stack.push_number(f64::from(*truth)),
+        Frame::Double(number) => stack.push_string(&Double(*number).text()),
+        Frame::Array(elements) | Frame::Set(elements) => {
+            stack.push_array(elements.len(), elements.len(), |stack, index| push_frame(stack, &elements[index]))
+        }
+        Frame::Sequence(sequence) => push_items(stack, sequence.elements(), &mut sequence.items()),
+        _ => None,
+    }
+}
+
+/// Pushes an array of the next `len` elements.
+fn push_items<'a>(stack: &mut Stack<'_>, len: usize, items: &mut impl Iterator<Item = Item<'a>>) -> Option<()> {
+    stack.push_array(len, len, |stack, _| match items.next()? {
+        Item::Null | Item::NullArray => stack.push_boolean(false),
+        Item::Bytes(bytes) | Item::Decimal(bytes) => stack.push_string(bytes),
+        Item::Integer(number) => stack.push_number(number as f64),
+        Item::Double(number) => stack.push_string(&Double(number).text()),
+        Item::Array(len) => push_items(stack, len, items),
+    })
 }
 
 /// Returns the length that a [`Reservation`] needs for a frame.

@@ -11,7 +11,7 @@ pub(super) const ARRAY_MARKER: &str = "__is_cjson_array";
 /// The settings of one instance of the library, shared by its functions.
 pub(super) type SharedSettings = Rc<Cell<Settings>>;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct Settings {
     /// Whether an excessively sparse array becomes an object rather than an error.
     pub sparse_convert: bool,

@@ -1,10 +1,13 @@
 //! `cjson.encode`. It drives serde_json's formatter directly, because the serializer takes only UTF-8 keys and strings.
 
 use super::call::{Output, number_text, shape, type_name};
-use super::json::{ARRAY_MARKER, Settings};
+use super::json::{ARRAY_MARKER, Settings, SharedSettings};
 use super::{MAX_DEPTH, check_limits};
+use crate::script::lua::direct::{self, Shortcut, Stack};
+use crate::script::lua::run::Run;
 use mlua::{Error, Lua, LuaString, Result, Table, Value};
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
+use std::mem::{replace, take};
 
 pub(super) fn encode(lua: &Lua, settings: Settings, value: &Value) -> Result<LuaString> {
     let mut encoder = Encoder { output: Output::new(lua), settings };
@@ -52,18 +55,7 @@ impl Encoder<'_> {
         self.output.append(b"\"")?;
         let mut written = 0;
         for (at, byte) in text.iter().enumerate() {
-            let escape = match byte {
-                b'"' => CharEscape::Quote,
-                b'\\' => CharEscape::ReverseSolidus,
-                b'/' => CharEscape::Solidus,
-                b'\x08' => CharEscape::Backspace,
-                b'\x0c' => CharEscape::FormFeed,
-                b'\n' => CharEscape::LineFeed,
-                b'\r' => CharEscape::CarriageReturn,
-                b'\t' => CharEscape::Tab,
-                _ if byte.is_ascii_control() => CharEscape::AsciiControl(*byte),
-                _ => continue,
-            };
+            let Some(escape) = escape(*byte) else { continue };
             check_limits(self.output.lua)?;
             self.output.append(&text[written..at])?;
             CompactFormatter.write_char_escape(self.output.buffer_for(6)?, escape)?;
@@ -104,7 +96,7 @@ impl Encoder<'_> {
         self.output.append(b"{")?;
         let mut is_first = true;
         table.for_each(|key: Value, value: Value| {
-            CompactFormatter.begin_object_key(self.output.buffer_for(1)?, std::mem::take(&mut is_first))?;
+            CompactFormatter.begin_object_key(self.output.buffer_for(1)?, take(&mut is_first))?;
             self.key(&key)?;
             self.output.append(b":")?;
             self.value(&value, depth + 1)
@@ -123,6 +115,83 @@ impl Encoder<'_> {
             _ => Err(refusal(type_name(key), "table key must be a number or string")),
         }
     }
+}
+
+fn escape(byte: u8) -> Option<CharEscape> {
+    Some(match byte {
+        b'"' => CharEscape::Quote,
+        b'\\' => CharEscape::ReverseSolidus,
+        b'/' => CharEscape::Solidus,
+        b'\x08' => CharEscape::Backspace,
+        b'\x0c' => CharEscape::FormFeed,
+        b'\n' => CharEscape::LineFeed,
+        b'\r' => CharEscape::CarriageReturn,
+        b'\t' => CharEscape::Tab,
+        _ if byte.is_ascii_control() => CharEscape::AsciiControl(byte),
+        _ => return None,
+    })
+}
+
+/// The direct path, for the default settings, arrays without holes, and objects whose keys are strings.
+pub(super) struct Encode;
+
+impl Shortcut for Encode {
+    fn call(run: &Run<'_>, stack: &mut Stack<'_>) -> Option<()> {
+        let settings = run.lua.app_data_ref::<SharedSettings>()?.get();
+        if settings != Settings::default() {
+            return None;
+        }
+        let mut out = Vec::with_capacity(256);
+        write_directly(stack.argument()?, settings.precision, &mut out)?;
+        stack.reserve(out.len())?;
+        stack.push_string(&out)
+    }
+}
+
+fn write_directly(value: direct::Value<'_>, precision: i32, out: &mut Vec<u8>) -> Option<()> {
+    match value {
+        direct::Value::Nil => out.extend_from_slice(b"null"),
+        direct::Value::Boolean(truth) => CompactFormatter.write_bool(out, truth).ok()?,
+        // The bits tell negative zero from zero.
+        direct::Value::Number(number)
+            if (number as i64 as f64).to_bits() == number.to_bits()
+                && (number as i64).unsigned_abs() < 10_u64.pow(precision as u32) =>
+        {
+            CompactFormatter.write_i64(out, number as i64).ok()?;
+        }
+        direct::Value::Number(number) if number.is_finite() => out.extend(number_text(number, precision).bytes()),
+        direct::Value::String(text) if text.len() <= direct::MAX_LEN => {
+            out.push(b'"');
+            for byte in text {
+                match escape(*byte) {
+                    Some(escape) => CompactFormatter.write_char_escape(out, escape).ok()?,
+                    None => out.push(*byte),
+                }
+            }
+            out.push(b'"');
+        }
+        direct::Value::Table(table) if table.len() > 0 => {
+            let mut separator = b'[';
+            table.for_each_element(|element| {
+                out.push(replace(&mut separator, b','));
+                write_directly(element, precision, out)
+            })?;
+            out.push(b']');
+        }
+        direct::Value::Table(table) => {
+            let mut separator = b'{';
+            table.for_each(|key, value| {
+                let direct::Value::String(_) = key else { return None };
+                out.push(replace(&mut separator, b','));
+                write_directly(key, precision, out)?;
+                out.push(b':');
+                write_directly(value, precision, out)
+            })?;
+            out.extend_from_slice(if separator == b'{' { b"{}" } else { b"}" });
+        }
+        _ => return None,
+    }
+    (out.len() <= direct::MAX_LEN).then_some(())
 }
 
 fn refusal(type_name: &str, reason: &str) -> Error {

@@ -2,7 +2,9 @@
 
 use super::call::{LibraryCall, MAX_RESULTS, Output, define, shape};
 use super::{MAX_DEPTH, check_limits};
+use crate::script::lua::direct::{Shortcut, Stack};
 use crate::script::lua::limits::Reservation;
+use crate::script::lua::run::Run;
 use crate::script::lua::to_lua::{self, Element};
 use mlua::{Either, Error, ExternalResult, IntoLua, Lua, MultiValue, Table, Value};
 use rmp::{Marker, encode};
@@ -87,6 +89,87 @@ fn unpack(call: &LibraryCall, limit: i32, offset: i32) -> mlua::Result<MultiValu
     Ok(values)
 }
 
+/// The direct path of `cmsgpack.unpack`, for a single value in which the keys of all maps are strings.
+pub(super) struct Unpack;
+
+impl Shortcut for Unpack {
+    fn call(_: &Run<'_>, stack: &mut Stack<'_>) -> Option<()> {
+        let mut rest = stack.string_argument()?;
+        stack.reserve(rest.len())?;
+        push(stack, &mut rest).filter(|()| rest.is_empty())
+    }
+}
+
+/// Tables grow as on the safe path, because their capacity decides the order of `pairs` and the length with holes.
+fn push(stack: &mut Stack<'_>, rest: &mut &[u8]) -> Option<()> {
+    match token(rest).ok()? {
+        Token::Nil => stack.push_nil(),
+        Token::Boolean(truth) => stack.push_boolean(truth),
+        Token::Number(number) => stack.push_number(number),
+        Token::String(bytes) => stack.push_string(bytes),
+        Token::Array(len) => stack.push_array(len, 0, |stack, _| push(stack, rest)),
+        Token::Map(len) => stack.push_map(len, 0, |stack| push(stack, rest).and_then(|()| push(stack, rest))),
+    }
+}
+
+/// A scalar, or the start of a table with its number of entries.
+enum Token<'a> {
+    Nil,
+    Boolean(bool),
+    Number(f64),
+    String(&'a [u8]),
+    Array(usize),
+    Map(usize),
+}
+
+/// Why the input has no next token.
+#[derive(Debug, thiserror::Error)]
+enum Malformed {
+    #[error("Missing bytes in input.")]
+    Truncated,
+    /// An extension, or the reserved marker.
+    #[error("Bad data format in input.")]
+    Unsupported,
+}
+
+/// Consumes one token.
+#[inline]
+fn token<'a>(rest: &mut &'a [u8]) -> Result<Token<'a>, Malformed> {
+    let mut bytes = |len: u64| rest.split_off(..len as usize).ok_or(Malformed::Truncated);
+    let mut unsigned = |len| Ok(bytes(len)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)));
+    let marker = Marker::from_u8(unsigned(1)? as u8);
+    // The number or the length, which is in the marker or follows it.
+    let field = match marker {
+        Marker::FixPos(field) | Marker::FixStr(field) | Marker::FixArray(field) | Marker::FixMap(field) => field.into(),
+        Marker::U8 | Marker::I8 | Marker::Str8 | Marker::Bin8 | Marker::Ext8 => unsigned(1)?,
+        Marker::U16 | Marker::I16 | Marker::Str16 | Marker::Bin16 | Marker::Ext16 => unsigned(2)?,
+        Marker::U32 | Marker::I32 | Marker::Str32 | Marker::Bin32 | Marker::Ext32 => unsigned(4)?,
+        Marker::Array16 | Marker::Map16 => unsigned(2)?,
+        Marker::Array32 | Marker::Map32 | Marker::F32 => unsigned(4)?,
+        Marker::U64 | Marker::I64 | Marker::F64 => unsigned(8)?,
+        _ => 0,
+    };
+    Ok(match marker {
+        Marker::Null => Token::Nil,
+        Marker::True => Token::Boolean(true),
+        Marker::False => Token::Boolean(false),
+        Marker::FixPos(_) | Marker::U8 | Marker::U16 | Marker::U32 => Token::Number(field as f64),
+        Marker::FixNeg(number) => Token::Number(number.into()),
+        Marker::I8 => Token::Number((field as i8).into()),
+        Marker::I16 => Token::Number((field as i16).into()),
+        Marker::I32 => Token::Number((field as i32).into()),
+        // Integers from 2^63 become negative, as in Redis.
+        Marker::I64 | Marker::U64 => Token::Number(field as i64 as f64),
+        Marker::F32 => Token::Number(f32::from_bits(field as u32).into()),
+        Marker::F64 => Token::Number(f64::from_bits(field)),
+        Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => Token::String(bytes(field)?),
+        Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => Token::String(bytes(field)?),
+        Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Token::Array(field as usize),
+        Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Token::Map(field as usize),
+        _ => return Err(Malformed::Unsupported),
+    })
+}
+
 /// Builds Lua values from the start of its input.
 struct Decoder<'a> {
     lua: &'a Lua,
@@ -96,53 +179,14 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn value(&mut self, depth: i32) -> mlua::Result<Element<'a>> {
         check_limits(self.lua)?;
-        let marker = Marker::from_u8(self.unsigned(1)? as u8);
-        // The number or the length, which is in the marker or follows it.
-        let field = match marker {
-            Marker::FixPos(field) | Marker::FixStr(field) | Marker::FixArray(field) | Marker::FixMap(field) => {
-                field.into()
-            }
-            Marker::U8 | Marker::I8 | Marker::Str8 | Marker::Bin8 | Marker::Ext8 => self.unsigned(1)?,
-            Marker::U16 | Marker::I16 | Marker::Str16 | Marker::Bin16 | Marker::Ext16 => self.unsigned(2)?,
-            Marker::U32 | Marker::I32 | Marker::Str32 | Marker::Bin32 | Marker::Ext32 => self.unsigned(4)?,
-            Marker::Array16 | Marker::Map16 => self.unsigned(2)?,
-            Marker::Array32 | Marker::Map32 | Marker::F32 => self.unsigned(4)?,
-            Marker::U64 | Marker::I64 | Marker::F64 => self.unsigned(8)?,
-            _ => 0,
-        };
-        Ok(Either::Right(match marker {
-            Marker::Null => Value::Nil,
-            Marker::True => Value::Boolean(true),
-            Marker::False => Value::Boolean(false),
-            Marker::FixPos(_) | Marker::U8 | Marker::U16 | Marker::U32 => Value::Number(field as f64),
-            Marker::FixNeg(number) => Value::Number(number.into()),
-            Marker::I8 => Value::Number((field as i8).into()),
-            Marker::I16 => Value::Number((field as i16).into()),
-            Marker::I32 => Value::Number((field as i32).into()),
-            // Integers from 2^63 become negative, as in Redis.
-            Marker::I64 | Marker::U64 => Value::Number(field as i64 as f64),
-            Marker::F32 => Value::Number(f32::from_bits(field as u32).into()),
-            Marker::F64 => Value::Number(f64::from_bits(field)),
-            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => return self.string(field),
-            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => return self.string(field),
-            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Value::Table(self.array(field, depth)?),
-            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => Value::Table(self.map(field, depth)?),
-            // An extension, or the reserved marker.
-            _ => return Err(Error::runtime("Bad data format in input.")),
+        Ok(Either::Right(match token(&mut self.rest).map_err(Error::runtime)? {
+            Token::Nil => Value::Nil,
+            Token::Boolean(truth) => Value::Boolean(truth),
+            Token::Number(number) => Value::Number(number),
+            Token::String(bytes) => return to_lua::string(self.lua, bytes),
+            Token::Array(len) => Value::Table(self.array(len, depth)?),
+            Token::Map(len) => Value::Table(self.map(len, depth)?),
         }))
-    }
-
-    fn bytes(&mut self, len: u64) -> mlua::Result<&'a [u8]> {
-        self.rest.split_off(..len as usize).ok_or_else(|| Error::runtime("Missing bytes in input."))
-    }
-
-    /// Consumes a big-endian integer of `len` bytes.
-    fn unsigned(&mut self, len: u64) -> mlua::Result<u64> {
-        Ok(self.bytes(len)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
-    }
-
-    fn string(&mut self, len: u64) -> mlua::Result<Element<'a>> {
-        to_lua::string(self.lua, self.bytes(len)?)
     }
 
     /// Returns an empty table. It reserves no space, because lengths can be false.
@@ -153,15 +197,15 @@ impl<'a> Decoder<'a> {
         self.lua.create_table()
     }
 
-    fn array(&mut self, len: u64, depth: i32) -> mlua::Result<Table> {
+    fn array(&mut self, len: usize, depth: i32) -> mlua::Result<Table> {
         let table = self.table(depth)?;
-        for index in 0..len as usize {
+        for index in 0..len {
             table.raw_seti(index + 1, self.value(depth + 1)?)?;
         }
         Ok(table)
     }
 
-    fn map(&mut self, len: u64, depth: i32) -> mlua::Result<Table> {
+    fn map(&mut self, len: usize, depth: i32) -> mlua::Result<Table> {
         let table = self.table(depth)?;
         for _ in 0..len {
             let (key, value) = (self.value(depth + 1)?, self.value(depth + 1)?);

@@ -3,18 +3,20 @@
 //!
 //! One replica at a time is damaged, beside all the usual faults and preferably during a hand-off, a repair or a
 //! checkpoint. Afterwards, all replicas are damaged at once, in different segments. No answer may ever be wrong, and
-//! the cluster must become healthy by itself.
+//! the cluster must become healthy by itself, as long as two replicas have a checkpoint of the same instance.
 
 use crate::campaign::number;
 use crate::disk_errors::DiskError;
 use crate::plan::{MS, Plan};
 use crate::process::Process;
 use crate::world::{Next, World};
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::env::{Disk, Open};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use skink_replication::paxos::Rules;
 use skink_replication::repair_log::{MAX_INCIDENTS, RepairKind};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
@@ -200,12 +202,30 @@ impl World {
         Err("STUCK: the replicas never share their newest checkpoint".into())
     }
 
+    fn are_all_corrupt(&self) -> bool {
+        self.machines.iter().all(|machine| machine.process.as_ref().is_some_and(|it| it.node.corruption().is_some()))
+    }
+
+    /// Returns whether any two replicas have a checkpoint of the same instance.
+    fn share_a_checkpoint(&self) -> bool {
+        let folders = self.machines.iter().flat_map(|machine| machine.disk.list("/data/checkpoints".as_ref()).unwrap());
+        let mut seen = BTreeSet::new();
+        folders.filter_map(|name| Manifest::instance_of_name(&name)).any(|instance| !seen.insert(instance))
+    }
+
     fn run_with_segment_damage(&mut self, seen: &mut Seen) -> Result<(), String> {
         self.damage_single_replicas(seen)?;
         self.heal()?;
         self.await_healthy()?;
         self.damage_all_replicas()?;
-        self.await_healthy()?;
+        match self.await_healthy() {
+            // The replicas have met their damage one after the other, and each has retired the checkpoints of those
+            // before it. No donor is left then, and a segment can be copied only between equal checkpoints.
+            Err(what) if what.starts_with("STUCK") && self.are_all_corrupt() && !self.share_a_checkpoint() => {
+                return Ok(());
+            }
+            result => result?,
+        }
         let nodes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         seen.segment_repairs += nodes.map(|it| it.node.repairs().count(RepairKind::Segment)).sum::<u64>();
         seen.copied_parts += self.copied_parts;

@@ -66,7 +66,7 @@ def count_all(arguments, limit_of, folder):
     for name in arguments.workloads or WORKLOADS:
         count, limit = count_one(skink, name), limit_of[name]
         row = f"{name:10}{count.instructions:14,.0f}{limit.instructions:11,}{count.atomics:10,.1f}{limit.atomics:9,}"
-        if arguments.valkey:
+        if arguments.valkey and not WORKLOADS[name].is_replayed:
             valkey = count_one(Valkey(arguments.valkey), name)
             row += f"{valkey.instructions:11,.0f}{count.instructions / valkey.instructions:7.2f}"
         for event in ("instructions", "atomics"):

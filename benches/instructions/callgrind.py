@@ -79,10 +79,11 @@ class Profile:
 class Process:
     """A process under Callgrind, which keeps its files in `folder`. Leaving the `with` block kills it."""
 
-    def __init__(self, command, environment, folder):
+    def __init__(self, command, environment, folder, counts_startup=False):
         self._folder = folder
         self._vgdb_prefix = f"--vgdb-prefix={folder / 'vgdb'}"
-        options = ["--tool=callgrind", "--instr-atstart=no", "--collect-bus=yes", self._vgdb_prefix]
+        options = ["--tool=callgrind", "--collect-bus=yes", self._vgdb_prefix]
+        options += [f"--instr-atstart={'yes' if counts_startup else 'no'}"]
         options += ["--callgrind-out-file=profile", "--compress-strings=no", "--compress-pos=no", "--separate-recs=1"]
         # Inherit nothing else: Skink, Valgrind and the C library all read settings from the environment.
         environment = {"PATH": os.environ["PATH"], "GLIBC_TUNABLES": GLIBC_TUNABLES, **environment}
@@ -148,7 +149,7 @@ class Process:
         self._control("instrumentation", "on")
 
     def take_profile(self):
-        """Returns the profile since `start_counting`. Call it only once."""
+        """Returns the profile since `start_counting`, or since the start if that is counted. Call it only once."""
         self._control("dump")
         return Profile((self._folder / "profile.1").read_text(errors="replace"))
 

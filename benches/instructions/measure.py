@@ -2,7 +2,7 @@
 
 import shutil
 import tempfile
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -73,6 +73,11 @@ def send(plan, process, clients):
                 client.receive()
 
 
+def check_outcome(plan, client):
+    if not plan.is_outcome_correct(client):
+        raise MeasurementError("the server does not have the data that the workload wrote")
+
+
 def count(workload, server, process, clients):
     client = clients[0]
     for each in clients:
@@ -97,19 +102,60 @@ def count(workload, server, process, clients):
     process.wait_until_idle()
     profile = process.take_profile()
 
-    if not plan.is_outcome_correct(client):
-        raise MeasurementError("the server does not have the data that the workload wrote")
+    check_outcome(plan, client)
     instructions, atomics = profile.totals()
     return Count(instructions / plan.requests, atomics / plan.requests, plan.requests, profile)
 
 
-def measure(server, name):
+@contextmanager
+def running(server, name, folder, connections, **options):
+    """Starts a server, and yields its process and its clients. Leaving the `with` block kills it."""
     with ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="skink-instructions.", dir=data_location()))
-        process = stack.enter_context(server.start(Path(folder)))
+        process = stack.enter_context(server.start(folder, **options))
         try:
             port = wait_for_startup(server, process)
-            clients = [stack.enter_context(closing(connect(server, process, port))) for _ in range(CONNECTIONS)]
-            return count(WORKLOADS[name], server, process, clients)
+            yield process, [stack.enter_context(closing(connect(server, process, port))) for _ in range(connections)]
         except (MeasurementError, OSError, ReplyError) as error:
             raise MeasurementError(f"{name} on {server.name}: {error}\nThe server's log:\n{process.log()}") from None
+
+
+def profile_of_startup(server, process, client):
+    """Returns the profile of a start, up to a checkpoint of all that it has replayed."""
+    client.call("SET", "ready", 1)
+    server.checkpoint(client)
+    process.wait_until_idle()
+    return process.take_profile()
+
+
+def totals_without_spinning(profile):
+    """Like `Profile.totals`. At startup, threads of sled spin on a lock for as long as the scheduler lets them."""
+    events = profile.by_function().values()
+    return [sum(cost for function, cost in costs.items() if "sled::lazy::" not in function) for costs in events]
+
+
+def count_replay(workload, server, name, folder):
+    """Counts a start after a crash, less a start that has nothing to replay."""
+    with running(server, name, folder, 1) as (process, clients):
+        plan = workload.prepare(clients[0])
+        server.checkpoint(clients[0])
+    with running(server, name, folder, 1, counts_startup=True) as (process, clients):
+        without_replay = profile_of_startup(server, process, clients[0])
+        checkpoints = server.checkpoints(folder)
+        send(plan, process, clients)
+        if server.checkpoints(folder) != checkpoints:
+            raise MeasurementError("the server has taken a checkpoint, so it would not replay all requests")
+    with running(server, name, folder, 1, counts_startup=True) as (process, clients):
+        profile = profile_of_startup(server, process, clients[0])
+        check_outcome(plan, clients[0])
+    totals = zip(totals_without_spinning(profile), totals_without_spinning(without_replay))
+    instructions, atomics = ((total - fixed) / plan.requests for total, fixed in totals)
+    return Count(instructions, atomics, plan.requests, profile)
+
+
+def measure(server, name):
+    workload = WORKLOADS[name]
+    with tempfile.TemporaryDirectory(prefix="skink-instructions.", dir=data_location()) as folder:
+        if workload.is_replayed:
+            return count_replay(workload, server, name, Path(folder))
+        with running(server, name, Path(folder), CONNECTIONS) as (process, clients):
+            return count(workload, server, process, clients)

@@ -25,11 +25,16 @@ class Skink:
         with open(self._clock_file, "r+b") as file:
             self._clock_ns = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
 
-    def start(self, folder):
-        self._clock_ns[0] = int(time.time()) * 10**9
+    def start(self, folder, counts_startup=False):
+        # The clock must not go back at a restart.
+        self._clock_ns[0] = max(self._clock_ns[0], int(time.time()) * 10**9)
         command = [self._binary, "serve", "--data", "data", "--listen", "127.0.0.1:0"]
         command += ["--segments", "2", "--workers", "1", "--io-threads", "1", "--checkpoint-log-mb", "65536"]
-        return Process(command, {"LD_PRELOAD": self._library, "VIRTUAL_CLOCK_FILE": self._clock_file}, folder)
+        environment = {"LD_PRELOAD": self._library, "VIRTUAL_CLOCK_FILE": self._clock_file}
+        return Process(command, environment, folder, counts_startup)
+
+    def checkpoints(self, folder):
+        return sorted(path.name for path in (folder / "data" / "checkpoints").iterdir())
 
     def port_when_ready(self, log):
         ready = re.search(r"ready on 127\.0\.0\.1:(\d+) ", log)

@@ -31,6 +31,8 @@ class Workload:
     prepare: Callable[[Client], Plan]
     # The workload that writes the keys that this one reads.
     reads_from: str | None = None
+    # Whether to count the replay of the requests after a crash, instead of the requests.
+    is_replayed: bool = False
 
 
 def commands(make_command, is_outcome_correct, pipeline=16, steps=60):
@@ -148,4 +150,5 @@ WORKLOADS = {
     "HSET": Workload(commands(set_field, is_filled("HLEN", "h"))),
     "ZADD": Workload(commands(add_member, is_filled("ZCARD", "z"))),
     "job": Workload(prepare_jobs),
+    "job-replay": Workload(prepare_jobs, is_replayed=True),
 }

@@ -44,22 +44,23 @@ mod sizes;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use action::Prepared;
-pub use action::{Action, Apply, Command, Drafted, Guard, Precondition, Transaction};
+pub use action::{Action, Apply, Command, Precondition, Transaction};
 pub use cost::{Cost, Demand, Excess, Growth, KeyGrowth, Size, Sizes};
 #[cfg(any(test, feature = "testing"))]
 pub use description::counts as description_counts;
 pub use description::{Access, Description, Footprint, Keys, Usage, WriteKind};
-pub use encoding::shared::{bytes as shared_bytes, share};
+pub use encoding::shared::{bytes as shared_bytes, list as shared_list, share};
 pub(crate) use evaluation::tree::{CheckError, DirtyRecord, LoanState, PrivateTrees, Tree, check_collection};
 pub use evaluation::tree::{Head, Loan, NodeId, OrphanPart, TreeId, max_record_value_len};
 pub use evaluation::view::{Stored, View, Walk};
 pub use evaluation::{Context, Effect, Effects, Outcome};
 pub use execution::evaluate;
+pub(crate) use execution::key_table::KeyTable;
 pub use execution::local_read::ReadTime;
 pub(crate) use execution::local_read::{read_in_place, read_large, read_local};
 pub use execution::pending::PendingWrite;
 pub(crate) use execution::stepwise::Stepwise;
+pub(crate) use execution::write_set::{MAX_WRITE_SET_LEN, WriteSet};
 pub(crate) use execution::{evaluate_in_place, evaluate_locally, evaluate_with_work};
 pub use family::bitmap::BitmapCommand;
 pub use family::database::{DatabaseCommand, Flush};

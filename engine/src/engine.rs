@@ -58,7 +58,7 @@ pub use crate::segment::{ExpiredKeys, Unnamed, Verdict};
 pub use crate::store::{
     Among, ChangeFeed, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, Store, Version,
 };
-pub use draft::{Draft, DraftError};
+pub use draft::{Draft, DraftError, Drafted, DraftedChanges, InFlight};
 pub use open::Opened;
 pub use restore::{
     Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage, SalvageReport,

@@ -63,7 +63,7 @@ use crate::env::map::Needed;
 use crate::error::Fault;
 use crate::key::{FileId, Generation, Key, KeyHash, SegmentId, Space, record_len};
 use crate::position::Revision;
-use installed::Absent;
+pub(crate) use installed::Absent;
 use parking_lot::{Mutex, MutexGuard};
 use record::RecordHead;
 use serde::{Deserialize, Serialize};
@@ -528,17 +528,16 @@ impl SegmentGuard<'_> {
         self.segment.held.store(held, Ordering::Relaxed);
     }
 
-    /// Writes a version into space that was [reserved](SegmentGuard::reserve) earlier. Deleting a key that has no
-    /// version writes nothing.
+    /// Writes a version into space that was [reserved](SegmentGuard::reserve) earlier.
     ///
     /// # Errors
     /// The replaced version is corrupt.
     #[inline]
-    pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>) -> Result<(), Fault> {
+    pub fn append(&mut self, hash: KeyHash, key: Key<'_>, content: &Content<'_>, absent: Absent) -> Result<(), Fault> {
         let len = record_len(key.name.len(), content.value.map_or(0, <[u8]>::len));
         // The lock excludes other writers, so this needs no atomic addition.
         self.segment.written.store(self.segment.written() + len, Ordering::Relaxed);
-        self.write(hash, key, content, Absent::Skip)
+        self.write(hash, key, content, absent)
     }
 
     /// Writes a record of a dirty tree, for which `held` bytes were held. A tombstone is written even if the key has no

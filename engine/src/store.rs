@@ -19,6 +19,7 @@ mod prefetch;
 mod range;
 mod resident;
 mod snapshot;
+mod together;
 mod view;
 mod write_back;
 

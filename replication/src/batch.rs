@@ -136,6 +136,7 @@ fn content_of<'p>(payload: &[u8], plans: impl Iterator<Item = &'p Plan> + Clone)
     let keys = if let Digests::Keys(keys) = &digests { keys.len() as u64 } else { 0 };
     let (commands, fixed_work) = plans.fold((0, 0), |(count, work), plan| (count + 1, work + plan.fixed_work()));
     Content::Commands {
+        guard: None,
         payload_len: payload.len() as u32,
         payload_crc: crc32fast::hash(payload),
         // Batches without an admission, such as sweeps, write a tombstone for each key.
@@ -331,8 +332,14 @@ mod tests {
         {
             let payload = extend(Vec::new(), &(tag, 1_u32, [u32::MAX; 4]));
             let (payload_len, payload_crc) = (payload.len() as u32, crc32fast::hash(&payload));
-            let content =
-                Content::Commands { payload_len, payload_crc, max_written: 0, work: 0, digests: Digests::Everything };
+            let content = Content::Commands {
+                guard: None,
+                payload_len,
+                payload_crc,
+                max_written: 0,
+                work: 0,
+                digests: Digests::Everything,
+            };
             let header = Header { id: BatchId { proxy: 1, incarnation: 1, sequence: 1 }, time_ms: 0, content };
             let fault = super::commands(&header, &payload.into(), 1, |what| panic!("{what}")).unwrap_err();
             assert!(matches!(&fault, Fault::Incompatible { .. } if fault.to_string().contains(says)), "{fault}");

@@ -43,7 +43,7 @@ pub use cycle::Step;
 
 use crate::batch::admission::Resources;
 use crate::batch::progress::Progress;
-use crate::batch::round::{Interest, Owner, SubmissionReply};
+use crate::batch::round::{Caller, Owner, SubmissionReply};
 use crate::batch::{LocalBatch, Refusal, WriteError};
 use crate::cluster::status::ReplicaStatus;
 use crate::constants::timeouts::STATUS_TICKS;
@@ -637,15 +637,9 @@ impl Node {
     }
 
     /// Submits consecutive script calls of one client, within the limits in [`round`](crate::batch::round). They are
-    /// not ordered with any other request that is still unanswered.
-    pub fn submit_calls(
-        &mut self,
-        owner: Owner,
-        calls: Vec<Bytes>,
-        interest: Option<Interest>,
-        reply: SubmissionReply,
-    ) {
-        self.scripts.submit(&mut self.core.cx, &self.core.ordering, owner, calls, interest, reply);
+    /// not ordered with any other request that is still unanswered, unless they follow their caller's previous ones.
+    pub fn submit_calls(&mut self, owner: Owner, calls: Vec<Bytes>, caller: Option<Caller>, reply: SubmissionReply) {
+        self.scripts.submit(&mut self.core.cx, &self.core.ordering, owner, calls, caller, reply);
     }
 
     /// Proposes a local batch. During a hand-off, also requests its keys from the donor.

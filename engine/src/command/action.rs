@@ -5,9 +5,8 @@ mod encoding;
 mod settings;
 mod transaction;
 
-pub(crate) use apply::Prepared;
-pub use apply::{Apply, Drafted};
-pub use transaction::{Guard, Precondition, Transaction};
+pub use apply::Apply;
+pub use transaction::{Precondition, Transaction};
 
 use super::description::{Access, Description, Footprint, Keys, Usage};
 use super::evaluation::{Evaluated, Evaluation};
@@ -230,18 +229,6 @@ impl Command {
         if let Action::Transaction(it) = &self.action { &it.preconditions } else { &[] }
     }
 
-    /// Returns the guard of a transaction. Other commands have none.
-    #[inline]
-    pub fn guard(&self) -> Option<Guard> {
-        if let Action::Transaction(it) = &self.action { it.guard } else { None }
-    }
-
-    /// Returns whether the command has neither preconditions nor a guard.
-    #[inline]
-    pub(super) fn is_unconditional(&self) -> bool {
-        self.preconditions().is_empty() && self.guard().is_none()
-    }
-
     /// Like [`Plan::reaches_nodes`](super::Plan::reaches_nodes), but includes the commands that do so only if they find
     /// a chunked string.
     pub fn may_reach_nodes(&self) -> bool {
@@ -328,7 +315,8 @@ impl Command {
 
     /// Returns whether this is a [blind](super::Plan::is_blind) write.
     pub fn is_blind(&self) -> bool {
-        self.is_unconditional() && self.descriptions().all(|description| description.effect() == Usage::Overwrite)
+        self.preconditions().is_empty()
+            && self.descriptions().all(|description| description.effect() == Usage::Overwrite)
     }
 
     /// Calls `visit` with every key that the command names and the kind of access.

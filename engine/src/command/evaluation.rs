@@ -138,12 +138,12 @@ pub(super) fn evaluate_with(
         cx.spend(Limit::ReplyBytes, (reply.data_len() as u64).saturating_sub(paid))?;
         Ok(reply)
     });
-    if let Some(trees) = cx.trees.take() {
-        trees.add_work(cx.work());
-        if result.is_err() && cx.has_effects() {
-            // A tree that was saved before the failure has changes that will not happen.
-            *trees = PrivateTrees::default();
-        }
+    if result.is_err()
+        && cx.has_effects()
+        && let Some(trees) = cx.trees.take()
+    {
+        // A tree that was saved before the failure has changes that will not happen.
+        *trees = PrivateTrees::default();
     }
     match result {
         Ok(reply) => Ok(Outcome { reply, effects: cx.effects, messages: cx.messages }),

@@ -1,9 +1,10 @@
 //! The ways to evaluate a command: alone, in a transaction, step by step in a draft, or as a local read.
 
 // Several commands as one.
+pub(super) mod key_table;
 pub(super) mod stepwise;
 mod transaction;
-mod write_set;
+pub(super) mod write_set;
 
 // Reads outside the replicated log.
 pub(super) mod local_read;
@@ -49,8 +50,8 @@ pub(crate) fn evaluate_in_place(
     trees: &mut PrivateTrees,
     finish: impl FnOnce(&mut Outcome, u64) -> Result<Option<Reply>, Fault>,
 ) -> Result<Option<Reply>, Fault> {
-    let mut budget = Budget::brief(context.max_value_len);
-    match evaluate_within(plan, view, context, &mut budget, Some(trees)) {
+    let mut budget = Budget::new(context.max_value_len);
+    match budget.briefly(|budget| evaluate_within(plan, view, context, budget, Some(trees))) {
         Ok(Outcome { reply: Reply::Failed(CommandError::OverLimit { .. }), .. }) | Err(Fault::Missing(_)) => Ok(None),
         Ok(ref mut outcome) => finish(outcome, budget.spent(Limit::Work)),
         Err(fault) => Err(fault),
@@ -101,9 +102,9 @@ pub(super) fn evaluate_within(
     let mut result = match (key_check, &command.action) {
         (Err(error), _) => Ok(Outcome::without_effect(Reply::Failed(error))),
         (Ok(()), Action::Transaction(transaction)) => {
-            transaction.evaluate(view, context, budget, trees.unwrap_or(&mut PrivateTrees::default()))
+            transaction.evaluate(plan, view, context, budget, trees.unwrap_or(&mut PrivateTrees::default()))
         }
-        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context) {
+        (Ok(()), Action::Apply(apply)) => Ok(match apply.refusal(context.max_value_len) {
             Some(reply) => Outcome::without_effect(reply),
             None => Outcome {
                 reply: Reply::Written(context.revision),

@@ -7,8 +7,9 @@
 //! A replica describes a command once, when it builds the plan. Every later stage reads the plan. A command that is
 //! replaced by another, such as a pop with redelivery, gets a new one.
 
-use super::action::{Action, Command, Transaction};
+use super::action::{Action, Command, Precondition, Transaction};
 use super::description::{Access, CostModel, Description, Footprint, Keys, Usage, WriteKind};
+use super::encoding::varint;
 use super::family::database::DatabaseCommand;
 use super::family::keyspace::KeyspaceCommand;
 use super::family::string::StringCommand;
@@ -32,6 +33,8 @@ pub struct Plan(Box<Planned>);
 struct Planned {
     command: Command,
     encoded_len: usize,
+    /// The seed of the keys' hashes.
+    seed: u64,
     overall: Overall,
     /// One for each of the command's [parts](Command::parts).
     parts: SmallVec<[Part; 1]>,
@@ -123,6 +126,40 @@ pub struct PlannedKey<'a> {
     pub usage: Usage,
 }
 
+/// One of a command's [parts](Command::parts), with its share of the plan.
+#[derive(Clone, Copy)]
+pub(super) struct PlannedPart<'a> {
+    pub(super) command: &'a Command,
+    pub(super) facts: &'a Part,
+    keys: &'a [KeyEntry],
+    /// Begins with the names of its keys.
+    names: &'a [u8],
+}
+
+impl<'a> PlannedPart<'a> {
+    #[inline]
+    pub(super) fn keys(self) -> impl Iterator<Item = PlannedKey<'a>> {
+        planned_keys(self.keys, self.names)
+    }
+
+    #[inline]
+    pub(super) fn key_count(self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns whether it touches only the keys that it names.
+    #[inline]
+    pub(super) fn names_all_keys(self) -> bool {
+        self.facts.footprint == Footprint::Keys
+    }
+
+    /// See [`Plan::reaches_nodes`].
+    #[inline]
+    pub(super) fn reaches_nodes(self) -> bool {
+        self.facts.reaches_nodes
+    }
+}
+
 impl Part {
     #[inline]
     fn new(action: &Action, description: &Description<'_>, key_count: usize, footprint: Footprint) -> Part {
@@ -178,33 +215,44 @@ impl Plan {
     /// Like [`Plan::new`], for a command that was decoded from `encoded_len` bytes.
     #[inline]
     pub fn of_encoded(command: Command, encoded_len: usize, seed: u64) -> Plan {
-        let mut plan = Plan::without_parts(command, encoded_len);
+        let mut plan = Plan::without_parts(command, encoded_len, seed);
         plan.describe_parts(seed);
         plan
     }
 
-    /// Plans the transaction that `make` builds from the commands of these plans, without describing them again.
-    pub fn of_transaction(plans: Vec<Plan>, seed: u64, make: impl FnOnce(Vec<Command>) -> Transaction) -> Plan {
-        let (mut parts, mut keys, mut names) = (SmallVec::<[Part; 1]>::new(), SmallVec::new(), SmallVec::new());
-        let commands = plans.into_iter().map(|Plan(plan)| {
+    /// Plans a transaction of the commands of these plans, without describing them again.
+    pub fn of_transaction(plans: Vec<Plan>, preconditions: Vec<Precondition>, seed: u64) -> Plan {
+        let total = |len: fn(&Planned) -> usize| plans.iter().map(|Plan(plan)| len(plan)).sum::<usize>();
+        let mut parts = SmallVec::<[Part; 1]>::with_capacity(plans.len());
+        let mut keys = SmallVec::with_capacity(total(|plan| plan.keys.len()));
+        let mut names = SmallVec::with_capacity(total(|plan| plan.names.len()));
+        // In the encoding, the commands follow their number, which takes one byte if it is 0.
+        let commands_len = varint::len(plans.len() as u64) - 1 + total(|plan| plan.encoded_len);
+        let mut commands = Vec::with_capacity(plans.len());
+        for Plan(plan) in plans {
             assert!(!plan.command.is_transaction(), "transactions cannot be nested");
             parts.extend_from_slice(&plan.parts);
             keys.extend_from_slice(&plan.keys);
             names.extend_from_slice(&plan.names);
-            plan.command
-        });
-        let command = Command::from(make(commands.collect()));
-        let (encoded_len, overall) = (command.encoded_len(), parts.iter().fold(Overall::EMPTY, Overall::and));
-        let mut plan = Plan(Box::new(Planned { command, encoded_len, overall, parts, keys, names }));
+            commands.push(plan.command);
+        }
+        let mut command = Command::from(Transaction { preconditions, ..Transaction::of(Vec::new()) });
+        let (encoded_len, overall) =
+            (command.encoded_len() + commands_len, parts.iter().fold(Overall::EMPTY, Overall::and));
+        if let Action::Transaction(transaction) = &mut command.action {
+            transaction.commands = commands;
+        }
+        debug_assert_eq!(encoded_len, command.encoded_len());
+        let mut plan = Plan(Box::new(Planned { command, encoded_len, seed, overall, parts, keys, names }));
         plan.add_preconditions(seed);
         plan
     }
 
     #[inline(always)]
-    fn without_parts(command: Command, encoded_len: usize) -> Plan {
+    fn without_parts(command: Command, encoded_len: usize, seed: u64) -> Plan {
         // Allocating first lets the compiler build the value on the heap, without a copy.
         let (place, parts, keys, names) = (Box::new_uninit(), SmallVec::new(), SmallVec::new(), SmallVec::new());
-        Plan(Box::write(place, Planned { command, encoded_len, overall: Overall::EMPTY, parts, keys, names }))
+        Plan(Box::write(place, Planned { command, encoded_len, seed, overall: Overall::EMPTY, parts, keys, names }))
     }
 
     fn describe_parts(&mut self, seed: u64) {
@@ -248,15 +296,27 @@ impl Plan {
         &self.0.parts
     }
 
+    /// Returns each of the command's parts, with its keys.
+    #[inline]
+    pub(super) fn each_part(&self) -> impl Iterator<Item = PlannedPart<'_>> {
+        let (mut keys, mut names) = (&self.0.keys[..], &self.0.names[..]);
+        self.command().parts().iter().zip(self.parts()).map(move |(command, facts)| {
+            let part = PlannedPart { command, facts, keys: &keys[..facts.key_count], names };
+            keys = &keys[facts.key_count..];
+            names = &names[part.keys.iter().map(|key| key.name_len as usize).sum()..];
+            part
+        })
+    }
+
+    /// Returns the seed with which its keys are hashed.
+    pub(super) fn seed(&self) -> u64 {
+        self.0.seed
+    }
+
     /// Returns every key that the command names, as often as it names it.
     #[inline]
     pub fn keys(&self) -> impl ExactSizeIterator<Item = PlannedKey<'_>> {
-        let mut names = &self.0.names[..];
-        self.0.keys.iter().map(move |&KeyEntry { hash, name_len, space, usage }| {
-            let (name, rest) = names.split_at(name_len as usize);
-            names = rest;
-            PlannedKey { key: Key::new(space, name), hash, usage }
-        })
+        planned_keys(&self.0.keys, &self.0.names)
     }
 
     /// Returns the hash of each of those keys, and the access to it.
@@ -297,7 +357,7 @@ impl Plan {
     /// without knowing the current versions of its keys.
     #[inline]
     pub fn is_blind(&self) -> bool {
-        self.0.overall.only_overwrites && self.command().is_unconditional()
+        self.0.overall.only_overwrites && self.command().preconditions().is_empty()
     }
 
     /// Returns whether the command gives a key a new expiry. Keeping or removing one does not count.
@@ -342,6 +402,15 @@ impl Plan {
         let in_transaction = if self.command().is_transaction() { self.parts().len() } else { 0 };
         self.size() + size_of::<Planned>() + in_transaction * size_of::<(Command, Part)>()
     }
+}
+
+#[inline]
+fn planned_keys<'a>(keys: &'a [KeyEntry], mut names: &'a [u8]) -> impl ExactSizeIterator<Item = PlannedKey<'a>> {
+    keys.iter().map(move |&KeyEntry { hash, name_len, space, usage }| {
+        let (name, rest) = names.split_at(name_len as usize);
+        names = rest;
+        PlannedKey { key: Key::new(space, name), hash, usage }
+    })
 }
 
 #[inline]

@@ -72,7 +72,7 @@ impl Session {
 }
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Transaction { preconditions: vec![], commands, all_or_nothing: false, guard: None, drafted: None }.into()
+    Transaction { preconditions: vec![], commands, all_or_nothing: false }.into()
 }
 
 fn over(limit: Limit, max: usize) -> Reply {

@@ -1,4 +1,13 @@
-//! Drafts: the transactions of a future batch, computed from the current state without changing it.
+//! Drafts: the transactions of a future batch, computed without changing the state.
+//!
+//! ```text
+//! executed state --> batches in flight --> this draft
+//!                    earlier drafts: their changes are in the key table, which each draft passes on to the next
+//!                    other batches: the draft must not use the keys that they write
+//! ```
+//!
+//! The batches in flight may execute while a draft is in use. That changes nothing that the draft reads from the store:
+//! each key that they write is either in its table, or refused.
 
 mod scripts;
 #[cfg(test)]
@@ -7,12 +16,15 @@ mod tests;
 use super::Engine;
 use crate::command::FLUSH_ADVICE;
 use crate::command::{
-    Command, CommandError, Context, Flush, Footprint, Guard, Limit, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND, MAX_WORK,
-    Plan, Reply, Stepwise, WriteKind,
+    Command, CommandError, Context, Effect, Flush, Footprint, KeyTable, Limit, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND,
+    MAX_WORK, Message, Plan, Reply, Stepwise, WriteKind, WriteSet,
 };
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::error::Fault;
+use crate::key::KeyHash;
+use crate::position::{Instance, Revision};
 use crate::store::view_of;
+use rustc_hash::FxHashSet;
 use std::sync::{Arc, Weak};
 use thiserror::Error;
 
@@ -25,15 +37,18 @@ pub enum DraftError {
     /// It exceeds a limit.
     #[error("{0}")]
     OverLimit(String),
-    /// The state cannot be read. This proves corruption only if nothing has executed since the draft began.
+    /// It needs a key that a batch in flight may write. A new draft can succeed once that batch is executed.
+    #[error("it must wait for a write in flight")]
+    Conflict,
+    /// The state cannot be read. This proves corruption only if the log is still the one that the draft has assumed.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
 impl DraftError {
     /// Says how to empty a large database, if a `FLUSHDB` has exceeded the limit.
-    fn with_advice_for(self, plan: &Plan) -> DraftError {
-        match (self, plan.command().flush()) {
+    fn with_advice_for(self, flush: Option<Flush>) -> DraftError {
+        match (self, flush) {
             (DraftError::OverLimit(text), Some(Flush::Database(_))) => {
                 DraftError::OverLimit(format!("{text}; {FLUSH_ADVICE}"))
             }
@@ -48,15 +63,81 @@ impl From<OutOfMemory> for DraftError {
     }
 }
 
-/// A sequence of guarded transactions, of which the last is open. Each command sees the effects of all earlier ones.
+/// The batches between the executed state and a draft.
+pub struct InFlight {
+    /// The last instance that the state has executed.
+    pub executed: Instance,
+    /// The changes of the drafts among those batches, if the last of them has passed them on.
+    pub drafted: Option<DraftedChanges>,
+    /// Returns whether any other of those batches may write a key with this [digest](KeyHash::digest).
+    pub may_write: Box<dyn Fn(u32) -> bool + Send>,
+}
+
+/// The changes of consecutive drafts, for the next one to build on. They are valid only in a log that has all of those.
+pub struct DraftedChanges(Box<KeyTable>);
+
+impl DraftedChanges {
+    /// Returns their collections to the store's cache. Call this only once all of the drafts have been executed.
+    pub fn release(mut self, engine: &Engine) {
+        engine.store.release_executed(&mut self.0, Instance::MAX);
+    }
+}
+
+/// The outcome of a draft's transactions, so that their replica need not evaluate them a second time.
+pub struct Drafted {
+    write_set: WriteSet,
+    /// The context of the first transaction.
+    context: Context,
+}
+
+impl Drafted {
+    /// Returns an estimate of the bytes that it takes.
+    pub fn memory(&self) -> usize {
+        let WriteSet { effects, messages, .. } = &self.write_set;
+        let records_len: u64 = effects.iter().map(Effect::record_len).sum();
+        records_len as usize + messages.iter().flat_map(|(_, messages)| messages).map(Message::size).sum::<usize>()
+    }
+
+    /// Executes the draft's transactions, which are `plans`, as a batch with this instance and time. Returns `false`,
+    /// having done nothing, if they must be evaluated instead.
+    ///
+    /// # Errors
+    /// Those of [`Store::execute_plan`](super::Store::execute_plan), for all of them together.
+    pub fn commit<'p>(
+        &self,
+        engine: &Engine,
+        plans: impl ExactSizeIterator<Item = &'p Plan>,
+        instance: Instance,
+        now_ms: u64,
+    ) -> Result<bool, Fault> {
+        if (instance.revision(0), now_ms) != (self.context.revision, self.context.now_ms) {
+            return Ok(false);
+        }
+        engine.store.commit_drafted(&self.write_set, plans, self.context)
+    }
+}
+
+/// The keys that a draft must not use.
+struct Conflicts {
+    may_write: Box<dyn Fn(u32) -> bool + Send>,
+    /// The digests for which that has returned `false`.
+    free: FxHashSet<u32>,
+    has_occurred: bool,
+}
+
+/// A sequence of transactions, of which the last is open. Each command sees the effects of all earlier ones.
 ///
-/// Between two commands, a draft holds no lock and does not keep the engine open. If anything executes in the meantime,
-/// its replies are meaningless, and its guards fail.
+/// Between two commands, a draft holds no lock and does not keep the engine open. If the log before it turns out to be
+/// another than it has assumed, its replies are meaningless, and its transactions must not be executed (L2).
 pub struct Draft {
     engine: Weak<Engine>,
     /// The seed of the keys' hashes.
     seed: u64,
+    /// The revision of the first transaction.
+    first: Revision,
     steps: Stepwise,
+    /// `None` if no batch is in flight.
+    conflicts: Option<Conflicts>,
     max_size: usize,
     /// The bytes and the keys of the open transaction's commands.
     size: usize,
@@ -67,22 +148,50 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Begins a draft whose first transaction has the guard `first`. One whose [size](Plan::size) exceeds `max_size`
-    /// bytes is logged as its records.
-    pub fn new(engine: &Arc<Engine>, first: Guard, max_size: usize) -> Draft {
+    /// Begins a draft whose first transaction has this revision and ordered time. One whose [size](Plan::size) exceeds
+    /// `max_size` bytes is logged as its records.
+    pub fn new(engine: &Arc<Engine>, first: Revision, now_ms: u64, max_size: usize) -> Draft {
+        let seed = engine.store.seed();
         let max_value_len = engine.format().shape.max_value_len as usize;
-        let context = Context { revision: first.revision, now_ms: first.now_ms, max_value_len };
-        let steps = Stepwise::new(context);
         Draft {
             engine: Arc::downgrade(engine),
-            seed: engine.store.seed(),
-            steps,
+            seed,
+            first,
+            steps: Stepwise::new(seed, Context { revision: first, now_ms, max_value_len }),
+            conflicts: None,
             max_size,
             size: 0,
             keys: 0,
             memory: MemoryBudget::UNLIMITED,
             claimed: 0,
         }
+    }
+
+    /// Makes a new draft follow batches that are not executed yet. None of them may change the settings, or write keys
+    /// that it does not name.
+    pub fn follow(&mut self, InFlight { executed, drafted, may_write }: InFlight) {
+        self.conflicts = Some(Conflicts { may_write, free: FxHashSet::default(), has_occurred: false });
+        if let (Some(DraftedChanges(mut table)), Some(engine)) = (drafted, self.engine.upgrade()) {
+            engine.store.release_executed(&mut table, executed);
+            self.steps.continue_on(*table);
+        }
+    }
+
+    /// Returns whether a command has failed with [`DraftError::Conflict`].
+    pub fn has_conflict(&self) -> bool {
+        self.conflicts.as_ref().is_some_and(|conflicts| conflicts.has_occurred)
+    }
+
+    /// Fails if a batch in flight may write any key of a footprint, which names the keys with these hashes.
+    fn check_conflicts(
+        &mut self,
+        footprint: Footprint,
+        mut hashes: impl Iterator<Item = KeyHash>,
+    ) -> Result<(), DraftError> {
+        let Some(Conflicts { may_write, free, has_occurred }) = &mut self.conflicts else { return Ok(()) };
+        let is_written = |hash: KeyHash| free.insert(hash.digest()) && may_write(hash.digest());
+        *has_occurred = *has_occurred || footprint == Footprint::Everything || hashes.any(is_written);
+        if *has_occurred { Err(DraftError::Conflict) } else { Ok(()) }
     }
 
     /// Limits the draft to what a replica with this memory can execute.
@@ -113,7 +222,7 @@ impl Draft {
     /// Returns whether a command has had effects or published a message since the last transaction was closed. This
     /// stays true once the draft has ended.
     pub fn has_writes(&self) -> bool {
-        self.steps.command_count() != Some(0)
+        self.steps.has_writes()
     }
 
     /// Returns the widest flush of the open transaction.
@@ -130,9 +239,9 @@ impl Draft {
     /// Evaluates the next command, which may be a transaction only if it is read-only.
     ///
     /// # Errors
-    /// Fails at a limit or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
+    /// Fails at a limit, on a conflict or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
-        self.evaluate_plan(&self.plan(command.clone()))
+        self.evaluate_plan(self.plan(command.clone()))
     }
 
     /// Plans a command.
@@ -144,34 +253,37 @@ impl Draft {
     ///
     /// # Errors
     /// Those of [`Draft::evaluate`].
-    pub fn evaluate_plan(&mut self, plan: &Plan) -> Result<Reply, DraftError> {
+    pub fn evaluate_plan(&mut self, plan: Plan) -> Result<Reply, DraftError> {
         let engine = upgrade(&self.engine)?;
         if let Err(error) = engine.store.check_active() {
             return Ok(Reply::Failed(error));
         }
+        self.check_conflicts(plan.footprint(), plan.hashes().map(|(hash, _)| hash))?;
         let Context { revision, now_ms, .. } = self.context();
-        let earlier_commands = self.steps.command_count();
         let evaluated = match plan.footprint() {
-            Footprint::Keys => self.steps.evaluate(plan, &view_of(&engine.store, plan)),
+            Footprint::Keys => {
+                engine.store.read_keys(self.steps.table(), &plan);
+                self.steps.evaluate(&plan, &view_of(&engine.store, &plan))
+            }
             // Locking all segments would stop other clients' reads.
-            Footprint::Everything => self.steps.evaluate(plan, &engine.store().pin(revision.instance(), now_ms)),
+            Footprint::Everything => self.steps.evaluate(&plan, &engine.store().pin(revision.instance(), now_ms)),
         };
-
-        let has_joined_transaction = self.steps.command_count() > earlier_commands;
-        if has_joined_transaction {
+        let (reply, is_write) = evaluated.map_err(|fault| engine.store().as_corruption(fault))?;
+        let flush = if plan.footprint() == Footprint::Keys { None } else { plan.command().flush() };
+        if is_write {
             self.size += plan.size();
             self.keys += plan.key_count();
+            self.steps.add(plan);
         }
-        let reply = evaluated.map_err(|fault| engine.store().as_corruption(fault))?;
         if let Reply::Failed(error @ (CommandError::OverLimit { .. } | CommandError::OutOfMemory(_))) = &reply {
             let has_advice = matches!(error, CommandError::OverLimit { limit: Limit::Effects, .. });
             let error = DraftError::OverLimit(error.to_string());
-            return Err(if has_advice { error } else { error.with_advice_for(plan) });
+            return Err(if has_advice { error } else { error.with_advice_for(flush) });
         }
         if self.exceeds_a_batch() {
             self.steps.log_records();
         }
-        self.check_memory().map_err(|error| error.with_advice_for(plan))?;
+        self.check_memory().map_err(|error| error.with_advice_for(flush))?;
         // The caller encodes the reply, and may convert it for a script.
         memory::claim(Purpose::Request, 2 * reply.data_len())?;
         Ok(reply)
@@ -221,7 +333,15 @@ impl Draft {
         if !self.has_writes() {
             return Ok(None);
         }
-        self.steps.close(self.seed, |key| upgrade(&self.engine)?.store.contains(key)).map(Some)
+        self.steps.close(&|key| upgrade(&self.engine)?.store.contains(key)).map(Some)
+    }
+
+    /// Ends the draft, and encodes the changes of the closed transactions. The result is only for a batch that has all
+    /// of them. Returns `None` if the open transaction has writes, or if the changes are large or include a flush.
+    pub fn finish(self) -> Option<(Drafted, DraftedChanges)> {
+        let (engine, context) = (self.engine.upgrade()?, Context { revision: self.first, ..self.context() });
+        let (write_set, table) = self.steps.finish(&|key| engine.store.contains(key))?;
+        Some((Drafted { write_set, context }, DraftedChanges(Box::new(table))))
     }
 }
 

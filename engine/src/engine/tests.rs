@@ -395,8 +395,7 @@ fn single_key_transaction_locks_only_its_segments() {
     let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "v"));
     let delete = Command::from(KeyspaceCommand::Delete { keys: vec!["a".into()] });
     let commands = vec![write("a"), delete, write("b")];
-    let transaction =
-        Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None };
+    let transaction = Transaction { preconditions: Vec::new(), commands, all_or_nothing: true };
     let reply = engine.store().execute(&Command::from(transaction), context(1)).unwrap();
     assert!(matches!(reply, Reply::Transaction(replies) if replies.len() == 3));
     assert_eq!((get(&engine, "a"), get(&engine, "b"), engine.store().key_count()), (None, Some(b"v".to_vec()), 1));
@@ -520,13 +519,7 @@ fn write_transaction_locks_only_its_segments() {
         commands
     };
     let transaction = |commands| {
-        Command::from(crate::command::Transaction {
-            preconditions: Vec::new(),
-            commands,
-            all_or_nothing: true,
-            guard: None,
-            drafted: None,
-        })
+        Command::from(crate::command::Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
     };
     let reply = engine.store().execute(&transaction(commands(0)), context(1)).unwrap();
     assert_eq!(reply, Reply::Transaction(vec![Reply::Integer(5), Reply::Integer(1), Reply::Integer(7)]));

@@ -44,12 +44,12 @@ pub(crate) enum ImageAt {
 /// Maximum bytes of a record to prefetch before its head is read: as many as a CPU core can have in flight.
 pub(crate) const PREFETCH_MAX: u64 = 1152;
 
-/// What deleting a key that has no record does.
+/// What deleting a key that has no version does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Absent {
+pub(crate) enum Absent {
     /// It writes nothing.
     Skip,
-    /// It writes a tombstone.
+    /// It writes a tombstone, because the key may have had a version at another replica.
     Bury,
 }
 
@@ -345,7 +345,9 @@ impl Installed {
     ) -> Result<(), Fault> {
         let (file, frozen) = (self.file.id(), frozen.max(self.given()));
         let previous = self.find(hash, key, frozen)?.map(|(found, record)| (found, record.pointer, record.head));
-        if head.kind == Kind::Tombstone && previous.map_or(absent == Absent::Skip, |(_, _, old)| old.kind == head.kind)
+        if head.kind == Kind::Tombstone
+            && absent == Absent::Skip
+            && previous.is_none_or(|(.., old)| old.kind == head.kind)
         {
             return Ok(());
         }

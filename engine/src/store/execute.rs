@@ -1,21 +1,21 @@
 //! Command execution: lock the segments, evaluate the command, reserve space, apply the effects.
 //!
 //! A command on strings holds the locks of its segments throughout. One on resident trees changes them
-//! [in place](super::in_place). Any other is evaluated without locks, or has been [prepared](Prepared) by a draft, and
-//! then applies its write set.
+//! [in place](super::in_place). Any other is evaluated without locks, and then applies its effects. Consecutive
+//! transactions can also be executed [together](super::together).
 
 use super::Store;
 use super::snapshot::with_nodes;
 use super::view::Locked;
-use crate::command::{Action, Command, DatabaseCommand, KeyspaceCommand, Reply, evaluate_with_work};
+use crate::command::{Action, Apply, Command, DatabaseCommand, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{
-    CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, Outcome, Plan, PlannedKey, Prepared,
-    PrivateTrees, Put, ReadTime, Size, Stored, StringCommand, View, evaluate, evaluate_locally, read_local,
+    CommandError, Context, Effect, Effects, Head, MAX_WRITTEN_LEN, Message, Outcome, Plan, PlannedKey, PrivateTrees,
+    Put, ReadTime, Size, Stored, StringCommand, View, evaluate, evaluate_locally, read_local,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, Space, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Installed, Kind};
+use crate::segment::{Absent, Content, Installed, Kind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -25,6 +25,26 @@ const SHORT_PUT_LEN: usize = 1024;
 const WORK_PER_WRITTEN_RECORD: u64 = 768;
 /// An estimate waits this long for a resident tree, and otherwise uses the stored head.
 const SIZE_TIMEOUT: Duration = Duration::from_millis(1);
+
+/// The revisions of some effects.
+#[derive(Clone, Copy)]
+pub(super) enum Revisions<'r> {
+    /// They are those of one command.
+    One(Revision),
+    /// They are those of several transactions. A key may be deleted that only an earlier one of these has created.
+    Each(&'r [Revision]),
+}
+
+impl Revisions<'_> {
+    /// Returns the revision of an effect, and what it does if it deletes an absent key.
+    #[inline]
+    fn of(self, index: usize) -> (Revision, Absent) {
+        match self {
+            Revisions::One(revision) => (revision, Absent::Skip),
+            Revisions::Each(revisions) => (revisions[index], Absent::Bury),
+        }
+    }
+}
 
 impl Store {
     /// Plans a command for this store.
@@ -80,17 +100,15 @@ impl Store {
         let mut guard = self.lock_segment_of(hash)?;
         guard.reserve(record_len(key.name.len(), put.value.len()))?;
         let content = Content { value: Some(&put.value), value_type: ValueType::String, revision, expires_at_ms };
-        let result = guard.append(hash, key, &content);
+        let result = guard.append(hash, key, &content, Absent::Skip);
         self.changes.record_name(key.space, &put.key);
         result.map(|()| true)
     }
 
     fn execute_in_general(&self, plan: &Plan, context: Context) -> Result<Reply, Fault> {
         let command = plan.command();
-        if !self.settings.is_active()
-            && let Some(reply) = command.refusal_while_inactive(context)
-        {
-            return Ok(reply);
+        if !self.settings.is_active() && command.is_data_request() {
+            return Ok(Reply::Failed(CommandError::Inactive));
         }
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
@@ -98,29 +116,8 @@ impl Store {
         if command.action.is_on_settings() {
             return self.change_settings(&command.action, context.revision);
         }
-        if let Some(Prepared { reply, effects, messages, work }) =
-            command.prepared(context, || self.is_in_order(context.revision))
-        {
-            debug_assert!(
-                !command.is_transaction()
-                    || with_nodes(self, plan, |view| evaluate_with_work(plan, view, context, None))?
-                        == Some((
-                            Outcome { reply: reply.clone(), effects: effects.into(), messages: messages.into() },
-                            work
-                        )),
-                "L2: a transaction has the outcome that it had on its draft"
-            );
-            self.write_back_under(effects)?;
-            self.apply_unlocked(effects, context.revision)?;
-            self.count_work(plan, work, effects);
-            self.publish(messages.to_vec(), context.revision);
-            return Ok(reply);
-        }
-        // Evaluating the refusal would lock and install all segments.
-        if let Action::Apply(apply) = &command.action
-            && let Some(reply) = apply.refusal(context)
-        {
-            return Ok(reply);
+        if let Action::Apply(apply) = &command.action {
+            return self.execute_large_call(apply, context);
         }
         let result = self.evaluate_and_apply(plan, context, evaluate_locally);
         if let (Action::Keyspace(KeyspaceCommand::Sweep { .. }), Ok(Reply::Integer(count))) = (&command.action, &result)
@@ -133,6 +130,17 @@ impl Store {
             return self.evaluate_and_apply(plan, context, evaluate_with_work);
         }
         result
+    }
+
+    fn execute_large_call(&self, apply: &Apply, context: Context) -> Result<Reply, Fault> {
+        if let Some(reply) = apply.refusal(context.max_value_len) {
+            return Ok(reply);
+        }
+        self.write_back_under(&apply.effects)?;
+        self.apply_unlocked(&apply.effects, context.revision)?;
+        self.add_work(apply.work(), &apply.effects);
+        self.publish(apply.messages.clone(), context.revision);
+        Ok(Reply::Written(context.revision))
     }
 
     #[cold]
@@ -189,9 +197,9 @@ impl Store {
         self.apply_unlocked(&effects, context.revision)?;
         self.count_work(plan, work, &effects);
         self.publish(messages, context.revision);
-        if effects.is_empty() {
-            // A transaction may have saved trees before it was rolled back.
-            trees.close_saved_at(context.revision);
+        // A transaction may have saved trees before it exceeded its reservation.
+        if reply.is_failure() {
+            return Ok(reply);
         }
         self.resident_trees.keep(&mut trees);
         self.resident_trees.keep_within_limit();
@@ -217,7 +225,7 @@ impl Store {
             drop(locked);
             self.apply_unlocked(&outcome.effects, context.revision)?;
         } else if !outcome.effects.is_empty() {
-            self.apply(locked, &outcome.effects, context.revision)?;
+            self.apply(locked, &outcome.effects, Revisions::One(context.revision))?;
         }
         if self.evaluation_settings().notifications.depend_on_old_records()
             && !self.is_in_order(context.revision)
@@ -230,8 +238,8 @@ impl Store {
         Ok(outcome.reply)
     }
 
-    /// Like [`with_nodes`], with the command's clean resident trees as private ones. Also returns the trees that the last attempt leaves
-    /// open.
+    /// Like [`with_nodes`], with the command's clean resident trees as private ones. Also returns the trees that the
+    /// last attempt leaves open.
     #[inline]
     fn with_trees<T>(
         &self,
@@ -253,18 +261,12 @@ impl Store {
     }
 
     /// Returns whether the state is complete, and nothing from this revision's instance on has executed out of order.
-    fn is_in_order(&self, revision: Revision) -> bool {
+    pub(super) fn is_in_order(&self, revision: Revision) -> bool {
         revision.instance().get() > self.ahead.load(Ordering::Relaxed) && !self.is_adopting()
     }
 
     /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
     pub fn dry_run(&self, plan: &Plan, context: Context) -> Result<(), Fault> {
-        // The caller's context is only an estimate, which no guard would accept.
-        let context = plan.command().guard().map_or(context, |it| Context {
-            revision: it.revision,
-            now_ms: it.now_ms,
-            ..context
-        });
         with_nodes(self, plan, |view| evaluate(plan, view, context)).map(drop)
     }
 
@@ -423,11 +425,15 @@ impl Store {
 
     /// Applies a write set that was computed without locks. No dirty tree may depend on a record that it replaces.
     pub(super) fn apply_unlocked(&self, effects: &[Effect], revision: Revision) -> Result<(), Fault> {
-        if effects.is_empty() { Ok(()) } else { self.apply(self.lock_for_effects(effects)?, effects, revision) }
+        if effects.is_empty() {
+            Ok(())
+        } else {
+            self.apply(self.lock_for_effects(effects)?, effects, Revisions::One(revision))
+        }
     }
 
     /// Writes back the trees whose heads a write set replaces (W3).
-    fn write_back_under(&self, effects: &[Effect]) -> Result<(), Fault> {
+    pub(super) fn write_back_under(&self, effects: &[Effect]) -> Result<(), Fault> {
         if self.resident_trees.dirty_len() == 0 {
             return Ok(());
         }
@@ -444,20 +450,30 @@ impl Store {
     /// Counts what a replay of a command on collections would take: its work, and that of writing its effects.
     #[inline]
     pub(super) fn count_work(&self, plan: &Plan, work: u64, effects: &[Effect]) {
-        if plan.reaches_nodes() || matches!(plan.command().action, Action::Apply(_)) {
-            let writing: u64 = effects.iter().map(|effect| WORK_PER_WRITTEN_RECORD + effect.record_len() / 2).sum();
-            self.collection_work.fetch_add(work + writing, Ordering::Relaxed);
+        if plan.reaches_nodes() {
+            self.add_work(work, effects);
         }
     }
 
+    #[inline]
+    pub(super) fn add_work(&self, work: u64, effects: &[Effect]) {
+        let writing: u64 = effects.iter().map(|effect| WORK_PER_WRITTEN_RECORD + effect.record_len() / 2).sum();
+        self.collection_work.fetch_add(work + writing, Ordering::Relaxed);
+    }
+
     /// Applies all effects or none, and releases the locks.
-    fn apply(&self, mut locked: Locked<'_>, effects: &[Effect], revision: Revision) -> Result<(), Fault> {
+    pub(super) fn apply(
+        &self,
+        mut locked: Locked<'_>,
+        effects: &[Effect],
+        revisions: Revisions<'_>,
+    ) -> Result<(), Fault> {
         // Apart from corruption, reserving space is the only step that can fail, so do it before changing anything.
         match effects {
             [Effect::Flush, after @ ..] => {
                 let room = space_for(&locked, after);
                 self.flush(&mut locked, &room)?;
-                self.note_state_replaced(revision.instance());
+                self.note_state_replaced(revisions.of(0).0.instance());
             }
             [one @ (Effect::Put { key, .. } | Effect::Delete { key })] => {
                 let hash = locked.hash(key.as_key());
@@ -471,7 +487,8 @@ impl Store {
             }
         }
         let mut result = Ok(());
-        for effect in effects {
+        for (index, effect) in effects.iter().enumerate() {
+            let (revision, absent) = revisions.of(index);
             self.long_nodes.record(effect);
             let (key, content) = match effect {
                 Effect::Put { key, value_type, value, expires_at_ms } => (
@@ -483,7 +500,7 @@ impl Store {
             };
             let hash = locked.hash(key.as_key());
             // A key that cannot be written cannot be read either, so going on shows no reader a part of the command.
-            if let Err(fault) = locked.guard_mut(hash).append(hash, key.as_key(), &content) {
+            if let Err(fault) = locked.guard_mut(hash).append(hash, key.as_key(), &content, absent) {
                 result = result.and(Err(fault));
             }
             self.changes.record(key);

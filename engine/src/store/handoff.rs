@@ -10,7 +10,7 @@ use crate::command::Stored;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};
 use crate::position::{Instance, Revision};
-use crate::segment::{Content, Kind, PREFETCH_MAX, Reading, Record, SegmentGuard};
+use crate::segment::{Absent, Content, Kind, PREFETCH_MAX, Reading, Record, SegmentGuard};
 use std::ops::Range;
 
 /// A version of a key.
@@ -186,7 +186,7 @@ impl HandoffReceiver<'_> {
             revision: version.revision,
             expires_at_ms: version.expires_at_ms,
         };
-        guard.append(hash, version.key, &content)
+        guard.append(hash, version.key, &content, Absent::Skip)
     }
 
     /// Deletes keys by writing tombstones with the given revision.
@@ -198,7 +198,7 @@ impl HandoffReceiver<'_> {
             let hash = self.store.hash(key);
             let mut guard = self.lock(hash.segment(self.store.place.segments))?;
             guard.reserve(record_len(key.name.len(), 0))?;
-            guard.append(hash, key, &Content::tombstone(revision))?;
+            guard.append(hash, key, &Content::tombstone(revision), Absent::Skip)?;
         }
         Ok(())
     }

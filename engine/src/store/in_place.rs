@@ -7,14 +7,14 @@
 //!
 //! This is only an attempt. It leaves no trace if the command takes long, fails after a change, lacks a node, or
 //! changes what the segments must show at once (W1). The caller then evaluates the command with private trees, and gets
-//! the same outcome (T3). A transaction always takes that way.
+//! the same outcome (T3). A transaction always takes that way, and changes its trees in a key table.
 
 use super::Store;
 use super::resident::{Resident, StripeGuard};
 use super::snapshot::Snapshot;
 use crate::command::{
-    Context, Effect, EvaluationSettings, Footprint, Loan, LoanState, Order, Outcome, Plan, PlannedKey, PrivateTrees,
-    Range, ReadTime, Reply, Stored, View, Walk, evaluate_in_place, read_in_place,
+    Context, Effect, EvaluationSettings, Footprint, Loan, LoanState, Order, Plan, PlannedKey, PrivateTrees, Range,
+    ReadTime, Reply, Stored, View, Walk, evaluate_in_place, read_in_place,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space};
@@ -66,7 +66,7 @@ impl Store {
         let (mut private, mut dirtied) = (PrivateTrees::default(), 0);
         let reply = self.with_loans(plan, |view| {
             evaluate_in_place(plan, view, context, &mut private, |outcome, work| {
-                if !view.can_commit(outcome) {
+                if !view.lent.iter().all(|lent| lent.loan.can_commit(outcome)) {
                     return Ok(None);
                 }
                 dirtied = self.commit_loans(view, &outcome.effects, context.revision)?;
@@ -197,22 +197,6 @@ fn lend_each<'a>(
         }
     }
     Ok(lent)
-}
-
-impl LendingView<'_, '_> {
-    /// Returns whether the outcome of an evaluation can take effect while the trees stay resident.
-    #[inline]
-    fn can_commit(&self, outcome: &Outcome) -> bool {
-        self.lent.iter().all(|Lent { loan, .. }| {
-            let mut on_head =
-                outcome.effects.iter().filter(|it| it.key().is_some_and(|key| key.as_key() == loan.key()));
-            match loan.state() {
-                LoanState::Unchanged => on_head.all(|effect| loan.expiry_set_by(effect).is_some()),
-                LoanState::Changed { .. } => on_head.next().is_none() && !outcome.reply.is_failure(),
-                LoanState::Unfit => false,
-            }
-        })
-    }
 }
 
 impl View for LendingView<'_, '_> {

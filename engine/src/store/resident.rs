@@ -172,10 +172,14 @@ impl ResidentTrees {
             if trees.is_full() || self.memory() == 0 {
                 break;
             }
-            let tree = self.lock(hash).remove_if(hash, |it| it.has_key(hash, key) && !it.is_dirty());
-            tree.into_iter().for_each(|tree| trees.keep(tree));
+            self.take_if_clean(hash, key).into_iter().for_each(|tree| trees.keep(tree));
         }
         trees
+    }
+
+    /// Takes a key's tree, if it has a clean one.
+    pub(super) fn take_if_clean(&self, hash: KeyHash, key: Key<'_>) -> Option<Box<Tree>> {
+        self.lock(hash).remove_if(hash, |it| it.has_key(hash, key) && !it.is_dirty())
     }
 
     /// Makes the trees of a command resident, if they are in use. Each must be unchanged, or its effects must have been
@@ -187,7 +191,8 @@ impl ResidentTrees {
         }
     }
 
-    fn add(&self, tree: Box<Tree>) {
+    /// Like [`ResidentTrees::keep`], for one tree.
+    pub(super) fn add(&self, tree: Box<Tree>) {
         if tree.is_in_use() {
             let hash = KeyHash::of(tree.owner().as_key(), self.seed);
             // Free the other tree without the lock.

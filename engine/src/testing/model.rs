@@ -94,7 +94,7 @@ impl Model {
         let names = names(command);
         let longest = names.iter().map(|name| name.len()).max().unwrap_or(0);
         let before = (longest > MAX_KEY_LEN).then(|| self.clone());
-        if let Some(reply) = shard_state::refusal(self.settings.shard_state, command, context) {
+        if let Some(reply) = shard_state::refusal(self.settings.shard_state, command) {
             return reply;
         }
         let mut execution = Execution { model: self, database: command.database, context };

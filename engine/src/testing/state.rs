@@ -1,8 +1,8 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
 use crate::command::{
-    Command, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome, Range, Reply, Settings,
-    ShardState, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
+    Action, Command, CommandError, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome,
+    Range, Reply, Settings, ShardState, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -79,7 +79,7 @@ impl MapState {
 
     /// Evaluates a command without applying its effects.
     pub fn evaluate(&self, command: &Command, context: Context) -> Outcome {
-        if let Some(reply) = self.refusal(command, context) {
+        if let Some(reply) = self.refusal(command) {
             return Outcome { reply, effects: Effects::new(), messages: Vec::new() };
         }
         match evaluate(&super::plan(command), self, context) {
@@ -111,7 +111,7 @@ impl MapState {
 
     /// Like [`MapState::execute`], but also returns the units of [work](crate::command::MAX_WORK) charged.
     pub fn execute_with_work(&mut self, command: &Command, context: Context) -> (Reply, u64) {
-        if let Some(reply) = self.refusal(command, context) {
+        if let Some(reply) = self.refusal(command) {
             return (reply, 0);
         }
         let (outcome, work) =
@@ -122,18 +122,23 @@ impl MapState {
 
     /// Applies all effects of a command, and its change to the settings.
     pub fn commit(&mut self, command: &Command, effects: Effects, context: Context) {
+        // A large call may delete a node that only its own draft has had.
+        let is_large_call = matches!(command.action, Action::Apply(_));
         for effect in effects {
-            self.apply(effect, context);
+            if !is_large_call || !matches!(&effect, Effect::Delete { key } if !self.entries.contains_key(key)) {
+                self.apply(effect, context);
+            }
         }
         self.settings = self.settings.after(&command.action).unwrap_or(self.settings);
     }
 
     /// Returns the reply if the store would not evaluate the command.
-    fn refusal(&self, command: &Command, context: Context) -> Option<Reply> {
+    fn refusal(&self, command: &Command) -> Option<Reply> {
         if let Err(error) = self.settings.after(&command.action) {
             return Some(Reply::Failed(error));
         }
-        (self.settings.shard_state != ShardState::Active).then(|| command.refusal_while_inactive(context)).flatten()
+        let is_refused = self.settings.shard_state != ShardState::Active && command.is_data_request();
+        is_refused.then_some(Reply::Failed(CommandError::Inactive))
     }
 
     fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {

@@ -82,7 +82,7 @@ pub fn string_history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<S
     ];
     let single = single.boxed();
     let together = (vec(single.clone(), 2..5), any::<bool>()).prop_map(|(commands, all_or_nothing)| {
-        Transaction { preconditions: Vec::new(), commands, all_or_nothing, guard: None, drafted: None }.into()
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing }.into()
     });
     history_of(prop_oneof![8 => single, 1 => together].boxed(), len)
 }

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::FLUSH_ADVICE;
-use skink_engine::command::{Action, Flush, Guard, Plan, ScriptId};
-use skink_engine::engine::{Draft, Engine};
+use skink_engine::command::{Action, Flush, Plan, ScriptId};
+use skink_engine::engine::{Draft, Drafted, DraftedChanges, Engine, InFlight};
 use skink_engine::env::Clock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use skink_engine::position::Instance;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -44,11 +45,25 @@ pub struct Owner {
 /// The reply to a call, or why there is none.
 pub type CallOutcome = Result<Bytes, WriteError>;
 
-/// Receives the outcomes of the first calls of a submission. There is at least one, and the other calls did not run.
+/// Receives the outcomes of the first calls of a submission. The other calls did not run. There is at least one
+/// outcome, unless the submission [follows another](Caller::follows_previous).
 pub type SubmissionReply = Box<dyn FnOnce(Vec<CallOutcome>) + Send>;
 
-/// A weak reference to a client's connection state. Once that is dropped, its calls behind a long round are withdrawn.
-pub type Interest = Weak<dyn Send + Sync>;
+/// A client that sends submissions. Once it is dropped, its calls behind a long round are withdrawn.
+#[derive(Debug, Default)]
+pub struct Client {
+    /// The id of its last submission.
+    pub(crate) last_submission: AtomicU64,
+}
+
+/// The sender of a submission.
+pub struct Caller {
+    /// The client.
+    pub client: Weak<Client>,
+    /// Whether the client's previous submission is unanswered. This one then runs only after all calls of that, and
+    /// takes effect only if they do. Otherwise it is returned without any outcome.
+    pub follows_previous: bool,
+}
 
 /// How a call has ended.
 pub enum Ending {
@@ -104,6 +119,10 @@ pub(crate) struct Results {
     /// Their disk space.
     pub(crate) reservation: Option<Reservation>,
     pub(crate) abort_observer: Option<AbortObserver>,
+    /// Whether the next call must wait for a batch in flight.
+    pub(crate) has_conflict: bool,
+    /// The outcome of the transactions, if the round has finished and its draft has no other writes.
+    pub(crate) drafted: Option<(Drafted, DraftedChanges)>,
 }
 
 /// Tells the node which script a round is running.
@@ -164,7 +183,10 @@ impl Drop for RoundHandle {
 /// Calls to run in order. Dropping the round finishes it, after which the node has work.
 pub struct Round {
     calls: std::vec::IntoIter<Bytes>,
-    draft: Draft,
+    /// `None` once it has writes that will not happen. No later call may see those.
+    draft: Option<Draft>,
+    /// What the draft follows, until the first call begins.
+    in_flight: Option<InFlight>,
     /// Weak, because a stuck script must not keep the data directory open.
     admission: Weak<Admission>,
     /// The most bytes in the batch.
@@ -181,12 +203,20 @@ pub struct Round {
 }
 
 impl Round {
-    pub(crate) fn new(engine: &Arc<Engine>, guard: Guard, max_len: usize, calls: Vec<Bytes>) -> (Round, RoundHandle) {
-        let draft = Draft::new(engine, guard, max_len);
+    /// Creates the round for a batch with this instance and ordered time, and of at most `max_len` bytes.
+    pub(crate) fn new(
+        engine: &Arc<Engine>,
+        (instance, now_ms): (Instance, u64),
+        in_flight: Option<InFlight>,
+        max_len: usize,
+        calls: Vec<Bytes>,
+    ) -> (Round, RoundHandle) {
+        let draft = Some(Draft::new(engine, instance.revision(0), now_ms, max_len));
         let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default(), extension: Arc::default() };
         let round = Round {
             calls: calls.into_iter(),
             draft,
+            in_flight,
             admission: Weak::new(),
             max_len,
             batch_capacity: max_len,
@@ -202,7 +232,7 @@ impl Round {
 
     /// Limits the calls to the disk space and memory that the cluster has.
     pub(crate) fn set_admission(&mut self, admission: &Arc<Admission>) {
-        self.draft.set_memory(admission.smallest_memory());
+        self.draft.iter_mut().for_each(|draft| draft.set_memory(admission.smallest_memory()));
         self.admission = Arc::downgrade(admission);
     }
 
@@ -230,14 +260,17 @@ impl Round {
             return false;
         }
         let Some(call) = self.calls.next() else { return false };
+        let Some(mut draft) = self.draft.take() else { return false };
         self.results.lock().stage = Stage::InCall(now);
-        let ending = run(&call, &mut self.draft);
-        let had_writes = self.draft.has_writes();
+        self.in_flight.take().into_iter().for_each(|in_flight| draft.follow(in_flight));
+        let ending = run(&call, &mut draft);
+        let had_writes = draft.has_writes();
         let outcome = match ending {
+            _ if draft.has_conflict() => None,
             Ending::Commit(reply) | Ending::Discard(reply) if reply.len() > MAX_CALL_LEN => {
                 Some((Err(reply_too_long(MAX_CALL_LEN)), None))
             }
-            Ending::Commit(reply) => match self.close_call() {
+            Ending::Commit(reply) => match self.close_call(&mut draft) {
                 Ok(writes) => Some((Ok(reply), writes)),
                 Err(Denial::Refused(refusal)) => Some((Err(refusal), None)),
                 Err(Denial::Wait | Denial::Evaluate) => None,
@@ -247,20 +280,23 @@ impl Round {
         };
         let mut results = self.results.lock();
         results.stage = Stage::BetweenCalls;
+        results.has_conflict = draft.has_conflict();
         let script = results.script.take();
-        // The first call always fits. One that does not, or that must wait for disk space, is left for a later round.
+        // The first call always fits. One that does not, or that must wait for disk space or for a batch in flight, is
+        // left for a later round.
         let fits = |(reply, writes): &(Result<Bytes, Refusal>, Option<Writes>)| {
             reply.as_ref().map_or(0, Bytes::len) <= self.reply_capacity
                 && writes.as_ref().is_none_or(|writes| writes.batch_len <= self.batch_capacity)
         };
-        let Some((reply, writes)) = outcome.filter(fits) else {
+        let outcome = outcome.filter(fits);
+        // A large call takes all changes with it, so no call may follow it either.
+        if !had_writes || matches!(&outcome, Some((_, Some(Writes { encoded: None, .. })))) {
+            self.draft = Some(draft);
+        }
+        let Some((reply, writes)) = outcome else {
             self.calls = Default::default();
             return true;
         };
-        // No later call may see writes that will not happen, or follow a large one.
-        if had_writes && writes.as_ref().is_none_or(|writes| writes.encoded.is_some()) {
-            self.calls = Default::default();
-        }
         self.reply_capacity -= reply.as_ref().map_or(0, Bytes::len);
         let run_time = self.clock.elapsed().saturating_sub(now);
         results.calls.push(Completed { reply, script, run_time, has_writes: writes.is_some() });
@@ -276,10 +312,10 @@ impl Round {
     }
 
     /// Closes the current call's transaction and admits it. Returns `None` if it has no writes.
-    fn close_call(&mut self) -> Result<Option<Writes>, Denial> {
-        let (records_len, kind) = (self.draft.records_len(), self.draft.write_kind());
+    fn close_call(&self, draft: &mut Draft) -> Result<Option<Writes>, Denial> {
+        let (records_len, kind) = (draft.records_len(), draft.write_kind());
         let failed = |fault| Denial::Refused(Refusal::Unavailable(format!("{fault}; the request was not executed")));
-        let Some(transaction) = self.draft.close().map_err(failed)? else { return Ok(None) };
+        let Some(transaction) = draft.close().map_err(failed)? else { return Ok(None) };
         let (batch_len, encoded) =
             if let Action::Apply(_) = transaction.command().action {
                 let earlier = self.results.lock().transactions.clone();
@@ -301,7 +337,10 @@ impl Round {
 
 impl Drop for Round {
     fn drop(&mut self) {
-        self.results.lock().stage = Stage::Finished;
+        let is_awaited = self.in_flight.is_none() && !self.is_cancelled.load(Ordering::SeqCst);
+        let drafted = self.draft.take().filter(|_| is_awaited).and_then(Draft::finish);
+        let mut results = self.results.lock();
+        (results.stage, results.drafted) = (Stage::Finished, drafted);
     }
 }
 

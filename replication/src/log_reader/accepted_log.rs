@@ -6,7 +6,7 @@ use crate::cluster::metadata::OrderingMetadata;
 use crate::cluster::metadata::fast_forward::FastForward;
 use crate::paxos::{Configuration, OrderingFrame, Recovery, ReplicaId, Rules};
 use crate::types::deduplication::Verdict;
-use crate::types::header::{BatchId, Content, Header};
+use crate::types::header::{BatchId, Header};
 use skink_engine::backup::archive::{ArchivedBatch, Mark};
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
@@ -39,7 +39,7 @@ pub(crate) struct AcceptedEntry {
 
 /// What an entry does.
 pub(crate) enum Effect {
-    /// Nothing: it is a marker, a barrier or a stop sign.
+    /// Nothing: it is a marker, an aborted script round, a barrier or a stop sign.
     None,
     /// Nothing: its batch was executed before (O3).
     Duplicate,
@@ -140,9 +140,7 @@ fn effect_of(
 ) -> Option<Effect> {
     Some(match header {
         Some(header) if progress.ids.verdict(&header.id) == Verdict::Skip => Effect::Duplicate,
-        Some(header) if header.content != Content::CheckpointMarker => {
-            Effect::Batch(Arc::clone(header), *payloads.get(&header.id)?)
-        }
+        Some(header) if header.has_payload() => Effect::Batch(Arc::clone(header), *payloads.get(&header.id)?),
         _ => Effect::None,
     })
 }

@@ -17,7 +17,6 @@ use crate::node::donor::payload_reader::Wanted;
 use crate::node::donor::payloads::Need;
 use crate::paxos::{Configuration, Delivered, DeliveredContent, Effect, Event, Leadership, ReplicaId, Rule, StopSign};
 use crate::recovery::learner;
-use crate::types::header::Content;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
 use std::sync::Arc;
@@ -393,5 +392,5 @@ impl Node {
 }
 
 fn is_command_batch(delivered: &Delivered) -> bool {
-    matches!(&delivered.content, DeliveredContent::Header { header, .. } if matches!(header.content, Content::Commands { .. }))
+    matches!(&delivered.content, DeliveredContent::Header { header, .. } if header.has_payload())
 }

@@ -5,18 +5,21 @@
 //! client <-- forwarding <--Ran--'
 //! ```
 //!
-//! Consecutive calls of one client travel together, as a *submission*.
+//! Consecutive calls of one client travel together, as a *submission*. A client may have several in flight, and the
+//! leader several rounds, so a call takes one round trip.
 //!
 //! The leader's own clients take the same path, without the network. A replica needs no state to forward a call, so it
 //! serves scripts throughout its recovery.
 
+mod completions;
 mod forwarding;
+mod in_flight;
 mod links;
 mod rounds;
 mod runaways;
 
 use crate::batch::Refusal;
-use crate::batch::round::{Interest, KILL_CALL, Owner, SubmissionReply};
+use crate::batch::round::{Caller, KILL_CALL, Owner, SubmissionReply};
 use crate::constants::timeouts::BUSY_LEASE_TICKS;
 use crate::core::Core;
 use crate::core::context::Context;
@@ -48,17 +51,17 @@ impl Scripts {
         ordering: &Ordering,
         owner: Owner,
         calls: Vec<Bytes>,
-        interest: Option<Interest>,
+        caller: Option<Caller>,
         reply: SubmissionReply,
     ) {
-        self.forwarding.add(cx, ordering, owner, calls, interest, reply);
+        self.forwarding.add(cx, ordering, owner, calls, caller, reply);
     }
 
     pub(super) fn received(&mut self, cx: &mut Context, ordering: &Ordering, peer: ReplicaId, message: ScriptMessage) {
         let Some(route) = Route::to(cx, peer) else { return };
         match message {
-            ScriptMessage::Run { id, ballot, calls, owner } => {
-                let submission = Submission::new(route, id, ballot, owner, calls, cx.now);
+            ScriptMessage::Run { id, ballot, calls, owner, after } => {
+                let submission = Submission::new(route, id, ballot, owner, calls, after, cx.now);
                 self.rounds.add(cx, ordering, &mut self.links, submission)
             }
             ScriptMessage::Ran { id, outcomes } => self.forwarding.answered(cx, route, id, outcomes),
@@ -103,7 +106,8 @@ impl Scripts {
 
     /// Prepares or starts the next round. `may_hold` is true once the queued proposals have had their turn (L4).
     pub(super) fn begin_round(&mut self, core: &mut Core, recovery: &Recovery, may_hold: bool) {
-        self.rounds.begin(core, recovery, &self.links, may_hold);
+        self.rounds.begin(core, recovery, &mut self.links, may_hold);
+        self.receive_own(&mut core.cx, &core.ordering);
     }
 
     pub(super) fn tick(&mut self, cx: &mut Context, ordering: &Ordering) {

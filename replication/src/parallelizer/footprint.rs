@@ -135,15 +135,8 @@ mod tests {
         let hash = |key: Key<'_>| KeyHash::of(key, SEED);
         let read = |key: &'static str| Command::from(StringCommand::Read { key: key.into() });
         let write = |key: &'static str| Command::from(Put::new(PutMode::Upsert, key, "1"));
-        let transaction = |commands| {
-            Command::from(Transaction {
-                preconditions: Vec::new(),
-                commands,
-                all_or_nothing: true,
-                guard: None,
-                drafted: None,
-            })
-        };
+        let transaction =
+            |commands| Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
         let commands = [
             write("a"),
             transaction(vec![read("a"), read("b"), write("a"), read("a"), read("b")]),

@@ -83,6 +83,11 @@ impl Ballot {
         Ballot { number: 0, replica: replica.0 }
     }
 
+    /// Returns a number that no other ballot of its configuration has.
+    pub(crate) fn to_bits(self) -> u64 {
+        u64::from(self.number) << 8 | u64::from(self.replica)
+    }
+
     /// Returns the ballot's owner.
     pub fn replica(self) -> Option<ReplicaId> {
         ReplicaId::new(self.replica)

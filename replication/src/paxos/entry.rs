@@ -49,7 +49,7 @@ impl Entry {
                 let BatchId { proxy, incarnation, sequence } = header.id;
                 let payload_crc = match header.content {
                     Content::Commands { payload_crc, .. } => payload_crc,
-                    Content::CheckpointMarker => 0,
+                    Content::CheckpointMarker | Content::AbortedRound => 0,
                 };
                 [u64::from(proxy) << 32 | u64::from(payload_crc), incarnation, sequence, header.time_ms]
             }
@@ -61,10 +61,7 @@ impl Entry {
     /// Returns the id of the payload that this entry needs, if any.
     pub fn payload(&self) -> Option<BatchId> {
         match self {
-            Entry::Header(header) => match header.content {
-                Content::Commands { .. } => Some(header.id),
-                Content::CheckpointMarker => None,
-            },
+            Entry::Header(header) => header.has_payload().then_some(header.id),
             Entry::Barrier(_) => None,
         }
     }

@@ -27,7 +27,7 @@ use super::sessions::Sessions;
 use super::state::{DurableState, LogState};
 use super::storage::LogHandle;
 use super::transition::Candidacy;
-use crate::types::header::BatchId;
+use crate::types::header::{BatchId, Header};
 use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -290,12 +290,12 @@ impl Protocol {
         Some(state.entries_from(from).take(count).map(weight).sum())
     }
 
-    /// Returns the batches after `instance` in log order, whether decided or not.
-    pub fn ids_after(&self, instance: Instance) -> Vec<BatchId> {
+    /// Returns the headers after `instance` in log order, whether decided or not.
+    pub fn headers_after(&self, instance: Instance) -> Vec<Arc<Header>> {
         let state = self.log.lock();
         let from = self.configuration.len_at(instance).unwrap_or(0);
         let headers = state.entries_from(from).filter_map(|entry| match entry {
-            Entry::Header(header) => Some(header.id),
+            Entry::Header(header) => Some(Arc::clone(header)),
             Entry::Barrier(_) => None,
         });
         headers.collect()

@@ -18,7 +18,7 @@ use super::frame::OrderingFrame;
 use super::rules::{Rule, Rules};
 use super::state::DurableState;
 use super::transition::incarnations_after;
-use crate::types::header::{Content, Header};
+use crate::types::header::Header;
 use skink_engine::position::{Instance, LogPosition};
 use std::sync::Arc;
 use thiserror::Error;
@@ -283,10 +283,7 @@ impl DurableState {
     pub fn decided_payloads(&self, last: Instance) -> Option<Vec<LogPosition>> {
         let end = self.configuration.len_at(last).filter(|end| *end <= self.decided && self.earlier.is_empty())?;
         let entries = self.entries.get(self.checkpoint - self.base..end.checked_sub(self.base)?)?;
-        let batches = entries.iter().filter_map(|(entry, _)| match entry {
-            Entry::Header(header) if header.content != Content::CheckpointMarker => Some(header.id),
-            _ => None,
-        });
+        let batches = entries.iter().filter_map(|(entry, _)| entry.payload());
         batches.map(|id| self.payloads.get(&id).copied()).collect()
     }
 

@@ -118,8 +118,10 @@ rules! {
     QuorumOfTwo,
     /// Reads: a request replaces a round only if it names the leader's current ballot.
     CurrentBallot,
-    /// Scripts: the transactions of a round apply only at the revision and time for which they were computed.
+    /// Scripts: the batch of a round is appended only at the instance for which it was drafted.
     GuardRounds,
+    /// Scripts: it is appended only in the ballot in which it was drafted, and so after the batches that it has assumed.
+    GuardPredecessors,
     /// Takeover: an up-to-date follower replaces a recovering leader.
     PreferUpToDate,
     /// Takeover: a follower replaces a leader that reaches fewer members.

@@ -340,7 +340,7 @@ impl Runner {
     fn job(&mut self, job: Job) -> Result<(), Fault> {
         match job {
             Job::Batch(..) | Job::Calls(..) | Job::FinalizeUpgrade(_) if self.is_stopping.is_some() => job.refuse(),
-            Job::Calls(owner, calls, interest, reply) => self.node.submit_calls(owner, calls, interest, reply),
+            Job::Calls(owner, calls, caller, reply) => self.node.submit_calls(owner, calls, caller, reply),
             Job::Batch(batch, reply) => {
                 let proxy = u16::try_from(batch.proxy).expect("a server has few proxies");
                 self.node.submit(proxy, *batch, reply);

@@ -1,6 +1,6 @@
 //! Jobs for the replica thread, and their queue.
 
-use crate::batch::round::{Interest, Owner, SubmissionReply};
+use crate::batch::round::{Caller, Owner, SubmissionReply};
 use crate::batch::{LocalBatch, Refusal};
 use crate::core::context::output::{BatchReply, CheckpointReply};
 use crate::node::{ChangeReply, ReadBatch, ReadyReads};
@@ -109,7 +109,7 @@ impl JobQueue {
 
 pub(super) enum Job {
     Batch(Box<LocalBatch>, BatchReply),
-    Calls(Owner, Vec<Bytes>, Option<Interest>, SubmissionReply),
+    Calls(Owner, Vec<Bytes>, Option<Caller>, SubmissionReply),
     Pin(Box<dyn FnOnce(PinnedCut) + Send>),
     Checkpoint(CheckpointReply),
     /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).

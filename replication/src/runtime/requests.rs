@@ -1,7 +1,7 @@
 //! The requests that callers pass to the replica thread. Each is a [`Job`], which a stopping replica refuses.
 
 use super::{BatchReply, CheckpointReply, Job, Replica};
-use crate::batch::round::{Interest, Owner, SubmissionReply};
+use crate::batch::round::{Caller, Owner, SubmissionReply};
 use crate::batch::{LocalBatch, WriteError};
 use crate::constants::sizes::MAX_BODY_LEN;
 use crate::node::{ChangeReply, ReadBatch};
@@ -31,8 +31,8 @@ impl Replica {
 
     /// Submits script calls, as [`Node::submit_calls`](crate::node::Node::submit_calls) does. `reply` is called on
     /// whichever thread is running the replica, and must not block.
-    pub fn submit_calls(&self, owner: Owner, calls: Vec<Bytes>, interest: Option<Interest>, reply: SubmissionReply) {
-        self.shared.jobs.push(Job::Calls(owner, calls, interest, reply));
+    pub fn submit_calls(&self, owner: Owner, calls: Vec<Bytes>, caller: Option<Caller>, reply: SubmissionReply) {
+        self.shared.jobs.push(Job::Calls(owner, calls, caller, reply));
     }
 
     /// Returns the maximum total size of a batch's commands, so that the batch fits in a WAL file and, in a cluster, in

@@ -7,6 +7,7 @@ pub use keys::{AccessKind, KeyDigests};
 use keys::Parts;
 use serde::{Deserialize, Serialize, Serializer};
 use skink_engine::command::{Footprint, Plan};
+use skink_engine::position::Instance;
 
 /// A batch's identity: its proxy, the proxy's incarnation and a sequence number (O3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -79,6 +80,19 @@ impl Digests {
     }
 }
 
+/// The only place in the log for the batch of a script round (L2).
+///
+/// Within one ballot, a leader only appends to its log, and a later leader adopts an entry only together with all
+/// entries before it. So wherever the batch is in a log at this place, it follows exactly the batches that its draft
+/// has assumed. A leader that would append it anywhere else appends [`Content::AbortedRound`] instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Guard {
+    /// The configuration and the ballot of the leader that has drafted it.
+    pub leadership: (u32, u64),
+    /// Its instance.
+    pub instance: Instance,
+}
+
 /// The kind of entry that a header describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
@@ -95,9 +109,13 @@ pub enum Content {
         work: u32,
         /// The keys that the commands access.
         digests: Digests,
+        /// Where the batch must be, if it is that of a script round.
+        guard: Option<Guard>,
     },
     /// Every replica takes a checkpoint here.
     CheckpointMarker,
+    /// Stands for the batch of a script round whose guard has failed. It has no payload and no effect.
+    AbortedRound,
 }
 
 impl Content {
@@ -105,6 +123,13 @@ impl Content {
     pub fn set_max_written(&mut self, bytes: u64) {
         if let Content::Commands { max_written, .. } = self {
             *max_written = bytes;
+        }
+    }
+
+    /// Makes the commands those of a script round.
+    pub(crate) fn set_guard(&mut self, new: Guard) {
+        if let Content::Commands { guard, .. } = self {
+            *guard = Some(new);
         }
     }
 }
@@ -128,11 +153,35 @@ const BATCH_COST: u64 = 8 << 10;
 pub(crate) const WORK_PER_WEIGHT: u64 = BATCH_WORK + 16 * KEY_WORK;
 
 impl Header {
+    /// Returns whether the entry has a payload.
+    pub fn has_payload(&self) -> bool {
+        matches!(self.content, Content::Commands { .. })
+    }
+
+    /// Returns the guard, if this is the batch of a script round.
+    pub fn guard(&self) -> Option<Guard> {
+        if let Content::Commands { guard, .. } = self.content { guard } else { None }
+    }
+
+    /// Returns the header that stands for this one if its guard fails.
+    pub(crate) fn aborted(&self) -> Header {
+        Header { id: self.id, time_ms: self.time_ms, content: Content::AbortedRound }
+    }
+
+    /// Returns whether the batch may write a key with this digest.
+    pub(crate) fn may_write(&self, digest: u32) -> bool {
+        match &self.content {
+            Content::Commands { digests: Digests::Keys(keys), .. } => keys.is_written(digest),
+            Content::Commands { digests: Digests::Everything, .. } => true,
+            Content::CheckpointMarker | Content::AbortedRound => false,
+        }
+    }
+
     /// Returns the units of work to replay the batch, apart from its work on collections.
     pub(crate) fn work(&self) -> u64 {
         match self.content {
             Content::Commands { work, .. } => BATCH_WORK + u64::from(work),
-            Content::CheckpointMarker => BATCH_WORK,
+            Content::CheckpointMarker | Content::AbortedRound => BATCH_WORK,
         }
     }
 
@@ -151,7 +200,7 @@ impl Header {
     pub(crate) fn max_written(&self) -> u64 {
         match self.content {
             Content::Commands { max_written, .. } => max_written,
-            Content::CheckpointMarker => 0,
+            Content::CheckpointMarker | Content::AbortedRound => 0,
         }
     }
 
@@ -159,7 +208,7 @@ impl Header {
     pub fn payload_len(&self) -> u64 {
         match self.content {
             Content::Commands { payload_len, .. } => u64::from(payload_len),
-            Content::CheckpointMarker => 0,
+            Content::CheckpointMarker | Content::AbortedRound => 0,
         }
     }
 
@@ -167,7 +216,7 @@ impl Header {
     pub fn key_count(&self) -> usize {
         match &self.content {
             Content::Commands { digests: Digests::Keys(keys), .. } => keys.len(),
-            Content::Commands { .. } | Content::CheckpointMarker => 0,
+            Content::Commands { .. } | Content::CheckpointMarker | Content::AbortedRound => 0,
         }
     }
 }
@@ -183,8 +232,14 @@ mod tests {
     fn million_updates_need_under_5_mb_of_headers() {
         let id = super::BatchId { proxy: 5 << 16, incarnation: 1 << 40, sequence: 1 << 30 };
         let digests = Digests::Keys(KeyDigests::new((0..50).map(|digest| (digest, AccessKind::Overwrite))));
-        let content =
-            super::Content::Commands { payload_len: 52_000, payload_crc: u32::MAX, max_written: 0, work: 0, digests };
+        let content = super::Content::Commands {
+            guard: None,
+            payload_len: 52_000,
+            payload_crc: u32::MAX,
+            max_written: 0,
+            work: 0,
+            digests,
+        };
         let header = postcard::to_stdvec(&super::Header { id, time_ms: 1 << 41, content }).unwrap();
         assert!(20_000 * header.len() < 5_000_000, "{} bytes each", header.len());
     }

@@ -31,10 +31,7 @@ fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
 fn commands() -> Vec<Command> {
     let put = Command::from(Put::new(PutMode::Create, "key", "value"));
     let commands = vec![put.clone(), Command::new(Space::database(15).unwrap(), DatabaseCommand::Count)];
-    vec![
-        put,
-        Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None }.into(),
-    ]
+    vec![put, Transaction { preconditions: Vec::new(), commands, all_or_nothing: true }.into()]
 }
 
 fn encode(commands: &[Command]) -> (Content, Bytes) {

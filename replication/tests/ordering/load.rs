@@ -88,6 +88,7 @@ fn id(sequence: u64) -> BatchId {
 
 fn header(sequence: u64) -> Arc<Header> {
     let content = Content::Commands {
+        guard: None,
         payload_len: 100,
         payload_crc: 0,
         max_written: 0,

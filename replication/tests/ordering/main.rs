@@ -142,13 +142,14 @@ const COVERED: [Rule; 8] = [
 
 /// Rules tested elsewhere: the first needs partitions and has its own test, and the others are applied by the node,
 /// which only the whole-replica simulator runs.
-const ELSEWHERE: [Rule; 8] = [
+const ELSEWHERE: [Rule; 9] = [
     Rule::VoidPromise,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
     Rule::MissBlocksKeys,
     Rule::MissLeavesUnsettled,
     Rule::GuardRounds,
+    Rule::GuardPredecessors,
     Rule::PreferUpToDate,
     Rule::PreferConnected,
 ];

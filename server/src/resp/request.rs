@@ -33,6 +33,9 @@ pub const MAX_INLINE_LEN: usize = 64 << 10;
 /// The arguments of a request, the command's name first; never empty when it comes from the decoder.
 pub type Arguments = Vec<Bytes>;
 
+/// The most arguments for which memory is allocated before they arrive.
+const MAX_RESERVED_ARGUMENTS: usize = 32;
+
 /// Size limits for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestLimits {
@@ -239,6 +242,8 @@ impl RequestDecoder {
             .filter(|&count| count <= self.limits.max_arguments)
             .ok_or(ProtocolError::TooManyArguments { max: self.limits.max_arguments })?;
         self.taken = header_len;
+        // The count is only the client's claim.
+        self.arguments.reserve(self.remaining.min(MAX_RESERVED_ARGUMENTS));
         self.state = State::Arguments;
         Ok(())
     }

@@ -107,7 +107,11 @@ pub(crate) struct Answer {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(message).expect("every message has an encoding").into()
+    // Measuring first is cheaper than growing the buffer.
+    let len = postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default());
+    let mut bytes = vec![0; len.expect("every message has an encoding")];
+    postcard::to_slice(message, &mut bytes).expect("the buffer has the measured length");
+    bytes.into()
 }
 
 /// Decodes a call, whose values share `bytes`.

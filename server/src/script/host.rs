@@ -78,6 +78,8 @@ impl Execution<'_> {
     pub(super) fn on_draft<T>(&mut self, with: impl FnOnce(&mut Draft) -> Result<T, DraftError>) -> Result<T, Abort> {
         with(self.draft).or_else(|error| match error {
             DraftError::OverLimit(text) => Err(Abort::Rejected(text)),
+            // The round discards this reply, and the call runs again.
+            DraftError::Conflict => Err(Abort::Unavailable(format!("TRYAGAIN {error}"))),
             DraftError::Fault(fault) => Err(match report_condition(&self.environment.server()?.replica, &fault) {
                 Some(reply) => Abort::Unavailable(reply),
                 None => Abort::Rejected(fault.to_string()),
@@ -86,9 +88,9 @@ impl Execution<'_> {
     }
 
     /// Executes a command that the user may send. A blocking command does not wait.
-    pub(super) fn execute(&mut self, server: Arc<ServerContext>, plan: &Plan) -> Result<Frame, Abort> {
+    pub(super) fn execute(&mut self, server: Arc<ServerContext>, plan: Plan) -> Result<Frame, Abort> {
         let mut shape = Shape::Plain;
-        gate::check_command(&server, plan, &mut shape).map_err(abort_for)?;
+        gate::check_command(&server, &plan, &mut shape).map_err(abort_for)?;
         // A command may take long, and must not keep the data directory open meanwhile.
         drop(server);
         let reply = self.on_draft(|draft| draft.evaluate_plan(plan))?;
@@ -129,7 +131,7 @@ impl ScriptHost<'_, '_> {
         {
             plan = self.plan(SortCommand { by: Lookup::Element, is_alphabetic: true, ..(**sort).clone() });
         }
-        self.execution.execute(server, &plan)
+        self.execution.execute(server, plan)
     }
 
     fn plan(&self, action: impl Into<Action>) -> Plan {

@@ -29,6 +29,8 @@ use std::time::Instant;
 
 /// The parsed permissions of callers are forgotten when there are this many.
 const MAX_USERS: usize = 1024;
+/// The bytes that are allocated for a reply at first.
+const USUAL_REPLY_LEN: usize = 512;
 
 pub(crate) const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 
@@ -113,16 +115,10 @@ impl Interpreter {
             statistics: &self.statistics,
             execution,
             version,
-            reply: BytesMut::new(),
+            reply: BytesMut::with_capacity(USUAL_REPLY_LEN),
             has_watched_key_changed: false,
         };
-        let check = Transaction {
-            preconditions: watched,
-            commands: Vec::new(),
-            all_or_nothing: false,
-            guard: None,
-            drafted: None,
-        };
+        let check = Transaction { preconditions: watched, commands: Vec::new(), all_or_nothing: false };
         let is_exec = matches!(body, Body::Exec(_));
         let is_aborted = match run.body(&check.into(), body) {
             Ok(()) => false,
@@ -176,7 +172,7 @@ impl CallRun<'_> {
 
     /// `check` is an empty transaction that aborts if a watched key has changed.
     fn body(&mut self, check: &Command, body: Body) -> Result<(), Abort> {
-        // If the shard state changes before the round's batch, its guard fails.
+        // No round follows an unexecuted change of the shard state.
         let is_active = self.execution.environment.server()?.replica.engine().store().check_active();
         is_active.map_err(|error| Abort::Unavailable(command_error_text(&error)))?;
         self.has_watched_key_changed = !check.preconditions().is_empty()
@@ -201,7 +197,7 @@ impl CallRun<'_> {
             Step::Command(command) => {
                 self.current_script.set(None);
                 let (server, plan) = (self.execution.environment.server()?, self.execution.draft.plan(command));
-                self.execution.execute(server, &plan).map(|reply| self.write(&reply))?
+                self.execution.execute(server, plan).map(|reply| self.write(&reply))?
             }
             Step::Answered(reply) => self.reply.extend_from_slice(&reply),
         }

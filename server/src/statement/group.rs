@@ -84,13 +84,8 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
                 Some(begun)
             }
             (Some(begun), Statement::Commit) => {
-                let transaction = Transaction {
-                    preconditions: Vec::new(),
-                    commands: begun.commands,
-                    all_or_nothing: true,
-                    guard: None,
-                    drafted: None,
-                };
+                let transaction =
+                    Transaction { preconditions: Vec::new(), commands: begun.commands, all_or_nothing: true };
                 grouped.push(Statement::Command {
                     command: Command::from(transaction),
                     kind: StatementKind::Transaction(begun.kinds),

@@ -56,13 +56,9 @@ fn command_text(command: &Command) -> Option<String> {
         Action::Keyspace(KeyspaceCommand::Delete { keys }) if !keys.is_empty() => format!("DELETE {}", list(keys)),
         Action::String(StringCommand::Increment { key, by: 1 }) => format!("INCREMENT {}", Literal(key)),
         Action::String(StringCommand::Increment { key, by }) => format!("INCREMENT {} BY {by}", Literal(key)),
-        Action::Transaction(Transaction {
-            preconditions,
-            commands,
-            all_or_nothing: true,
-            guard: None,
-            drafted: None,
-        }) if preconditions.is_empty() => {
+        Action::Transaction(Transaction { preconditions, commands, all_or_nothing: true })
+            if preconditions.is_empty() =>
+        {
             let mut text = "BEGIN; ".to_string();
             for command in commands {
                 text += &command_text(command)?;

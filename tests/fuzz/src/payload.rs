@@ -27,8 +27,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
         preconditions: Vec::new(),
         commands: vec![put.clone(), Command::from(DatabaseCommand::Count)],
         all_or_nothing: true,
-        guard: None,
-        drafted: None,
     });
     let mut seeds = vec![
         encode(std::slice::from_ref(&put)).to_vec(),

@@ -48,16 +48,7 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
     };
     let mut commands: Vec<Command> = (0..count).map(generate).collect();
     if count > 1 && random.percent(50) {
-        commands = vec![
-            Transaction {
-                preconditions: Vec::new(),
-                commands,
-                all_or_nothing: random.percent(20),
-                guard: None,
-                drafted: None,
-            }
-            .into(),
-        ];
+        commands = vec![Transaction { preconditions: Vec::new(), commands, all_or_nothing: random.percent(20) }.into()];
     }
     let may_be_local = commands.len() == 1 && !commands[0].parts().iter().any(shows_idle_times);
     let local = |command: Command| ClientCommand { is_ordered: may_be_local || !command.is_read_only(), command };

@@ -35,6 +35,7 @@ mod machine;
 mod members;
 mod network;
 mod operations;
+mod pipelined_rounds;
 mod plan;
 mod process;
 mod queues;
@@ -358,7 +359,7 @@ fn fault_schedule_is_independent_of_other_streams() {
 }
 
 /// The rules whose absence this simulator must detect. The others show rarely here, if at all, and are left to the
-/// consensus simulator.
+/// consensus simulator or to scenarios of their own.
 const SHOWN: [Rule; 18] = [
     Rule::MarkGap,
     Rule::OneFrame,

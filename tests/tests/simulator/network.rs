@@ -47,6 +47,8 @@ pub struct Network {
     links: Vec<Vec<Link>>,
     sessions: Vec<Vec<Option<u64>>>,
     next_session: u64,
+    /// The delay of every message, in place of a random one.
+    pub fixed_delay: Option<u64>,
 }
 
 /// A message in flight when its session ended: sender, receiver, connection and bytes.
@@ -58,6 +60,7 @@ impl Network {
         Network {
             links: (0..members).map(|_| row()).collect(),
             sessions: vec![vec![None; members]; members],
+            fixed_delay: None,
             next_session: 0,
         }
     }
@@ -125,7 +128,7 @@ impl Network {
         let link = &mut self.links[from][to];
         let blocked_until = link.blocked_until;
         let connection = &mut link.connections[channel as usize];
-        let at = (now + delay + transmission).max(connection.last).max(blocked_until);
+        let at = (now + self.fixed_delay.unwrap_or(delay) + transmission).max(connection.last).max(blocked_until);
         connection.last = at;
         connection.queue.push_back(Queued { at, bytes });
         Some(at)

@@ -106,14 +106,8 @@ pub fn with_flushes(random: &mut Random, known: &Model, number: u64) -> Request 
         0 | 1 => DatabaseCommand::FlushAll.into(),
         2 => flush(Space::DEFAULT),
         // The last flush finds the other databases empty, so it removes its keys at once.
-        3 => Transaction {
-            preconditions: Vec::new(),
-            commands: databases().map(flush).into(),
-            all_or_nothing: true,
-            guard: None,
-            drafted: None,
-        }
-        .into(),
+        3 => Transaction { preconditions: Vec::new(), commands: databases().map(flush).into(), all_or_nothing: true }
+            .into(),
         _ => return Request { tracked: None, ..random_request(random, known, number) },
     };
     Request { tracked: None, commands: vec![ordered(command)] }
@@ -223,8 +217,7 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
     } else {
         Action::Transfer { from, to, amount }
     };
-    let transaction =
-        Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None };
+    let transaction = Transaction { preconditions: Vec::new(), commands, all_or_nothing: true };
     Request { tracked: Some((object, action)), commands: vec![ordered(Command::from(transaction))] }
 }
 
@@ -232,13 +225,8 @@ fn on_accounts(random: &mut Random, number: u64) -> Request {
 /// fails.
 fn on_everything() -> Request {
     let preconditions = vec![Precondition { key: "account/none".into(), revision: Some(Revision::ZERO) }];
-    let transaction = Transaction {
-        preconditions,
-        commands: vec![Command::from(DatabaseCommand::FlushAll)],
-        all_or_nothing: true,
-        guard: None,
-        drafted: None,
-    };
+    let transaction =
+        Transaction { preconditions, commands: vec![Command::from(DatabaseCommand::FlushAll)], all_or_nothing: true };
     Request { tracked: None, commands: vec![ordered(Command::from(transaction))] }
 }
 

@@ -11,7 +11,7 @@ use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use skink_engine::wal::WatermarkWriter;
 use skink_replication::batch::BatchEncoder;
-use skink_replication::batch::round::SubmissionReply;
+use skink_replication::batch::round::{Caller, SubmissionReply};
 use skink_replication::node::{Node, ReadBatch};
 use skink_replication::paxos::{Configuration, MembershipChange, ReplicaId, SessionNumber};
 use skink_replication::runtime::CheckpointReply;
@@ -51,7 +51,7 @@ pub enum Input {
     Sweep(Vec<KeyBuf>),
     Reap(Vec<Command>),
     Change(MembershipChange),
-    Calls(Vec<Bytes>, SubmissionReply),
+    Calls(Vec<Bytes>, Caller, SubmissionReply),
     CloseCalls,
     Barrier(ReadBatch),
     Finalize,

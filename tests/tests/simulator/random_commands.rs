@@ -186,12 +186,6 @@ impl<'a> RandomCommands<'a> {
             _ => this.in_any_database(Self::write),
         };
         let commands = (0..self.random.below(5)).map(|_| part(self)).collect();
-        Command::from(Transaction {
-            preconditions,
-            commands,
-            all_or_nothing: self.random.percent(50),
-            guard: None,
-            drafted: None,
-        })
+        Command::from(Transaction { preconditions, commands, all_or_nothing: self.random.percent(50) })
     }
 }

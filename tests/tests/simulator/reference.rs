@@ -223,7 +223,7 @@ impl Reference {
             Effect::Put { key, value, .. } if key.name == TAG => str::from_utf8(value).ok()?.parse().ok(),
             _ => None,
         })?;
-        Some(Transaction::guarded(apply.guard, self.runs.get(&number)?.clone()).into())
+        Some(Transaction::of(self.runs.get(&number)?.clone()).into())
     }
 
     /// Returns one step per header.

@@ -173,7 +173,7 @@ impl World {
                     node.checkpoint_done(info.as_ref());
                 }
                 Input::IncomingChecked(checked) => node.incoming_checked(checked)?,
-                Input::Calls(calls, reply) => node.submit_calls(Owner::default(), calls, None, reply),
+                Input::Calls(calls, caller, reply) => node.submit_calls(Owner::default(), calls, Some(caller), reply),
                 Input::CloseCalls => node.close_calls(),
                 Input::Barrier(reads) => node.when_current(reads),
                 Input::Finalize => {
@@ -356,7 +356,7 @@ impl World {
     fn hear(&mut self, told: Told) -> Result<(), String> {
         match told {
             Told::Batch { number, outcome } => self.batch_told(number, outcome),
-            Told::Calls { client, outcomes } => self.calls_told(client, &outcomes),
+            Told::Calls { first, outcomes } => self.calls_told(first, &outcomes),
             Told::Reads { question, passes, result } => self.reads_told(question, passes, result),
             Told::Removed(whose) => self.removal_told(whose),
             Told::Finalization { must_refuse, outcome } => self.finalization_told(must_refuse, &outcome),

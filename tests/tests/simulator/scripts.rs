@@ -13,22 +13,36 @@ use crate::world::{Next, Told, World};
 use bytes::{Buf, Bytes};
 use skink_engine::command::{Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
 use skink_engine::engine::{Draft, DraftError};
-use skink_replication::batch::round::{CallOutcome, Ending, Round};
+use skink_replication::batch::round::{CallOutcome, Caller, Client, Ending, Round};
 use skink_replication::batch::{Refusal, WriteError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 pub const CLIENTS: usize = 3;
 
 #[derive(Debug, Clone)]
 pub enum Event {
-    Submit { client: usize },
-    RunCall { at: usize, life: u64, round: u64 },
-    Close { at: usize, life: u64 },
+    Submit {
+        client: usize,
+    },
+    /// Sends another submission, if the last one is still unanswered.
+    Follow {
+        client: usize,
+    },
+    RunCall {
+        at: usize,
+        life: u64,
+        round: u64,
+    },
+    Close {
+        at: usize,
+        life: u64,
+    },
 }
 
 #[derive(Clone)]
-enum Instruction {
+pub enum Instruction {
     /// Evaluates a command, and skips the next instruction if its key is missing.
     Evaluate(Command),
     Store(u8),
@@ -39,16 +53,22 @@ enum Instruction {
 
 /// Calls that a client waits for.
 struct PendingCalls {
+    client: usize,
     at: usize,
     calls: Range<usize>,
     invoked: u64,
+    follows_previous: bool,
 }
 
 #[derive(Default)]
 pub struct Scripts {
     /// The instructions of each call.
     programs: Vec<Vec<Instruction>>,
+    /// By the number of their first call.
     pending: BTreeMap<usize, PendingCalls>,
+    /// For each client, its identity and the number of its last call.
+    clients: BTreeMap<usize, Arc<Client>>,
+    last_calls: BTreeMap<usize, usize>,
     rounds: BTreeMap<u64, Box<Round>>,
     last_round: u64,
     /// Whether the event loop is running inside a call.
@@ -59,6 +79,11 @@ pub struct Scripts {
 impl Scripts {
     pub fn are_idle(&self) -> bool {
         self.pending.is_empty()
+    }
+
+    /// Returns the last unanswered submission of a client.
+    fn last_of(&self, client: usize) -> Option<&PendingCalls> {
+        self.pending.values().rfind(|pending| pending.client == client)
     }
 }
 
@@ -72,9 +97,13 @@ impl World {
     pub fn script_event(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Submit { client } if !self.clients.have_stopped => self.submit_calls(client),
+            Event::Follow { client } if !self.clients.have_stopped => {
+                let at = self.scripts.last_of(client).map(|last| last.at);
+                at.into_iter().for_each(|at| self.send_random_calls(client, at));
+            }
             Event::RunCall { at, life, round } => return self.continue_round(at, life, round),
             Event::Close { at, life } if self.machines[at].life == life => self.input(at, Input::CloseCalls),
-            Event::Submit { .. } | Event::Close { .. } => {}
+            Event::Submit { .. } | Event::Follow { .. } | Event::Close { .. } => {}
         }
         Ok(())
     }
@@ -93,18 +122,43 @@ impl World {
         if self.machines[at].process.is_none() {
             return self.plan_calls(client);
         }
+        self.send_random_calls(client, at);
+    }
+
+    fn send_random_calls(&mut self, client: usize, at: usize) {
         let first = self.scripts.programs.len();
-        let calls = first..first + self.random.workload.between(1, 3) as usize;
+        let numbers = first..first + self.random.workload.between(1, 3) as usize;
+        let mut program =
+            |number| (0..self.random.workload.between(1, 4)).flat_map(|_| self.instructions(number)).collect();
+        let programs = numbers.map(&mut program).collect();
+        self.send_calls(client, at, programs);
+        if self.random.timing.percent(30) {
+            let pause = self.random.timing.below(3 * MS);
+            self.plan_in(pause, Next::Script(Event::Follow { client }));
+        }
+    }
+
+    /// Sends a submission with a call for each program, and returns the number of the first. It follows the client's
+    /// unanswered submissions, which must be at the same replica.
+    pub fn send_calls(&mut self, client: usize, at: usize, programs: Vec<Vec<Instruction>>) -> usize {
+        let first = self.scripts.programs.len();
+        let calls = first..first + programs.len();
+        let mut follows = self.scripts.last_of(client).map(|_| self.scripts.last_calls[&client]);
+        let client_state = Arc::downgrade(self.scripts.clients.entry(client).or_default());
+        let caller = Caller { client: client_state, follows_previous: follows.is_some() };
+        self.scripts.programs.extend(programs);
+        self.scripts.last_calls.insert(client, calls.end - 1);
         for number in calls.clone() {
-            let program = (0..self.random.workload.between(1, 4)).flat_map(|_| self.instructions(number)).collect();
-            self.scripts.programs.push(program);
-            self.checkers.scripts.calls.push(Call { after: self.reference.last(), fate: Fate::Open });
+            let follows = follows.replace(number);
+            self.checkers.scripts.calls.push(Call { after: self.reference.last(), follows, fate: Fate::Open });
         }
         self.note(|| format!("script client {client} sends calls {calls:?} to {at}"));
         let teller = self.teller.clone();
-        let reply = Box::new(move |outcomes| drop(teller.send(Told::Calls { client, outcomes })));
-        self.input(at, Input::Calls(calls.clone().map(encode).collect(), reply));
-        self.scripts.pending.insert(client, PendingCalls { at, calls, invoked: self.history.stamp() });
+        let reply = Box::new(move |outcomes| drop(teller.send(Told::Calls { first, outcomes })));
+        self.input(at, Input::Calls(calls.clone().map(encode).collect(), caller, reply));
+        let (invoked, follows_previous) = (self.history.stamp(), self.checkers.scripts.calls[first].follows.is_some());
+        self.scripts.pending.insert(first, PendingCalls { client, at, calls, invoked, follows_previous });
+        first
     }
 
     fn instructions(&mut self, call: usize) -> Vec<Instruction> {
@@ -123,9 +177,10 @@ impl World {
         command.parts().iter().cloned().map(Instruction::Evaluate).collect()
     }
 
-    pub fn calls_told(&mut self, client: usize, outcomes: &[CallOutcome]) -> Result<(), String> {
-        let Some(PendingCalls { at, calls, invoked }) = self.scripts.pending.remove(&client) else { return Ok(()) };
-        if !(1..=calls.len()).contains(&outcomes.len()) {
+    pub fn calls_told(&mut self, first: usize, outcomes: &[CallOutcome]) -> Result<(), String> {
+        let Some(pending) = self.scripts.pending.remove(&first) else { return Ok(()) };
+        let PendingCalls { client, at, calls, invoked, follows_previous } = pending;
+        if outcomes.len() > calls.len() || outcomes.is_empty() && !follows_previous {
             return Err(format!("SCRIPTS: calls {calls:?} have {} outcomes", outcomes.len()));
         }
         self.note(|| format!("calls {calls:?} end: {:.400}", format!("{outcomes:?}")));
@@ -133,7 +188,8 @@ impl World {
             let fate = match outcomes.get(index) {
                 Some(Ok(reply)) => Fate::Acknowledged(reply.clone().get_u64() as usize),
                 Some(Err(WriteError::Uncertain(_))) => Fate::Open,
-                Some(Err(WriteError::Refused(_))) | None => Fate::Refused,
+                Some(Err(WriteError::Refused(_))) => Fate::Refused,
+                None => Fate::Returned,
             };
             self.checkers.scripts.calls[call].fate = fate;
             let Fate::Acknowledged(run) = fate else { continue };
@@ -145,14 +201,21 @@ impl World {
                 self.checkers.heard.reads.push(Read { command, reply, invoked, returned: self.history.stamp() });
             }
         }
-        self.plan_calls(client);
+        self.plan_calls_if_idle(client);
         Ok(())
+    }
+
+    fn plan_calls_if_idle(&mut self, client: usize) {
+        if self.plan.scripts && self.scripts.last_of(client).is_none() {
+            self.plan_calls(client);
+        }
     }
 
     /// Abandons the calls at a process that has ended.
     pub fn abandon_calls(&mut self, at: usize) {
-        let lost: Vec<_> = self.scripts.pending.extract_if(.., |_, pending| pending.at == at).collect();
-        lost.into_iter().for_each(|(client, _)| self.plan_calls(client));
+        let lost = self.scripts.pending.extract_if(.., |_, pending| pending.at == at);
+        let clients: BTreeSet<usize> = lost.map(|(_, pending)| pending.client).collect();
+        clients.into_iter().for_each(|client| self.plan_calls_if_idle(client));
     }
 
     /// Schedules the next call of a round: soon, perhaps after its deadline, or never.
@@ -162,7 +225,7 @@ impl World {
         let delay = match self.random.timing.below(300) {
             0 if self.has_faults => return,
             1..3 if self.has_faults => self.random.timing.below(200 * MS),
-            3..20 => self.random.timing.below(6 * MS),
+            3..20 if self.network.fixed_delay.is_none() => self.random.timing.below(6 * MS),
             _ => self.random.timing.below(200),
         };
         let (life, round) = (self.machines[at].life, self.scripts.last_round);

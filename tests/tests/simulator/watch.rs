@@ -238,7 +238,7 @@ impl World {
         }
         refused::check(&self.batches, &self.reference)?;
         self.check_accounts()?;
-        if self.plan.scripts {
+        if !self.checkers.scripts.calls.is_empty() {
             self.checkers.scripts.check(&self.reference, FIRST)?;
         }
         for Abandoned { mut call, object, batch } in self.clients.take_abandoned() {

@@ -71,7 +71,8 @@ pub enum Told {
         outcome: BatchOutcome,
     },
     Calls {
-        client: usize,
+        /// The number of the first call of the submission.
+        first: usize,
         outcomes: Vec<CallOutcome>,
     },
     Reads {

@@ -1,10 +1,9 @@
 //! How commands change the [`Settings`], and what the settings allow.
 
-use super::{Action, Command, Guard};
-use crate::command::evaluation::Context;
+use super::{Action, Command};
 use crate::command::family::delivery::DeliveryCommand;
 use crate::command::family::keyspace::KeyspaceCommand;
-use crate::command::reply::{CommandError, Reply};
+use crate::command::reply::CommandError;
 use crate::command::settings::Settings;
 use crate::key::Space;
 
@@ -36,24 +35,13 @@ impl Action {
 
 impl Command {
     /// Returns whether the command reads or writes for a client. The others change the settings, remove what no client
-    /// can see any more, settle deliveries, or only check the guard of a script round.
+    /// can see any more, or settle deliveries.
     pub fn is_data_request(&self) -> bool {
         match &self.action {
-            Action::Transaction(transaction) => !transaction.commands.is_empty() || transaction.guard.is_none(),
+            Action::Transaction(_) => true,
             Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => false,
             Action::Delivery(DeliveryCommand::Return { .. }) => false,
             action => !action.is_on_settings() && self.database != Space::DELIVERIES,
         }
-    }
-
-    /// Returns the reply of a cluster that is not active, unless it executes the command. A failed guard comes first,
-    /// because all transactions of a round must have the same fate (L2).
-    #[cold]
-    pub(crate) fn refusal_while_inactive(&self, context: Context) -> Option<Reply> {
-        let guard = if let Action::Apply(apply) = &self.action { Some(apply.guard) } else { self.guard() };
-        if guard.is_some_and(|guard| guard != Guard::of(context)) {
-            return Some(Reply::Aborted);
-        }
-        self.is_data_request().then_some(Reply::Failed(CommandError::Inactive))
     }
 }

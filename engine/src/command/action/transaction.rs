@@ -1,14 +1,12 @@
 //! Transactions, and the conditions under which they apply.
 
-use super::{Command, Drafted};
-use crate::command::evaluation::Context;
+use super::Command;
 #[cfg(doc)]
 use crate::command::reply::{CommandError, Reply};
 use crate::key::KeyBuf;
 use crate::position::Revision;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use std::cell::Cell;
-use std::sync::Arc;
 
 /// A requirement on a key that is checked before a transaction starts (`WATCH`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,23 +15,6 @@ pub struct Precondition {
     pub key: KeyBuf,
     /// The revision that must have last written the key, or `None` if the key must not exist.
     pub revision: Option<Revision>,
-}
-
-/// The only position and time at which a transaction applies. The log before that position was decided when the
-/// transaction was [drafted](crate::engine::Draft), so there it meets exactly the state that its script read (L2).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Guard {
-    /// The transaction's revision.
-    pub revision: Revision,
-    /// The log's time at that revision, in milliseconds since the Unix epoch.
-    pub now_ms: u64,
-}
-
-impl Guard {
-    /// Returns the guard that passes in this context.
-    pub fn of(context: Context) -> Guard {
-        Guard { revision: context.revision, now_ms: context.now_ms }
-    }
 }
 
 /// Several commands that execute atomically.
@@ -47,17 +28,12 @@ pub struct Transaction {
     /// Whether a failing command rolls back the transaction ([`Reply::RolledBack`]). Otherwise the other commands still
     /// take effect, as in Redis.
     pub all_or_nothing: bool,
-    /// If this differs from where the transaction executes, it has no effect and the reply is [`Reply::Aborted`].
-    pub guard: Option<Guard>,
-    /// Its outcome under the guard, if this process has drafted it. This is not part of the encoding.
-    #[serde(skip)]
-    pub drafted: Option<Arc<Drafted>>,
 }
 
 impl Transaction {
-    /// Creates a transaction that applies only where `guard` says.
-    pub fn guarded(guard: Guard, commands: Vec<Command>) -> Transaction {
-        Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: Some(guard), drafted: None }
+    /// Creates a transaction without preconditions, in which a failing command does not roll back the others.
+    pub fn of(commands: Vec<Command>) -> Transaction {
+        Transaction { preconditions: Vec::new(), commands, all_or_nothing: false }
     }
 }
 
@@ -91,13 +67,7 @@ mod tests {
     use crate::command::{Command, DatabaseCommand, Transaction};
 
     fn transaction(commands: Vec<Command>) -> Command {
-        Command::from(Transaction {
-            preconditions: Vec::new(),
-            commands,
-            all_or_nothing: true,
-            guard: None,
-            drafted: None,
-        })
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
     }
 
     #[test]

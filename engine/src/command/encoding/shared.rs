@@ -33,14 +33,23 @@ pub fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Err
     deserializer.deserialize_bytes(BytesVisitor)
 }
 
+#[derive(Deserialize)]
+struct Part(#[serde(deserialize_with = "bytes")] Bytes);
+
+/// Decodes a list of byte fields in the same way.
+///
+/// # Errors
+/// Those of the deserializer.
+pub fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Bytes>, D::Error> {
+    Ok(Vec::<Part>::deserialize(deserializer)?.into_iter().map(|part| part.0).collect())
+}
+
 /// Decodes key-value pairs in the same way.
 pub(in crate::command) fn entries<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: FromIterator<(Bytes, Bytes)>,
 {
-    #[derive(Deserialize)]
-    struct Part(#[serde(deserialize_with = "bytes")] Bytes);
     let entries = Vec::<(Part, Part)>::deserialize(deserializer)?;
     Ok(entries.into_iter().map(|(key, value)| (key.0, value.0)).collect())
 }

@@ -12,9 +12,6 @@ use crate::key::RECORD_HEAD_LEN;
 /// Which limits apply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command) enum Allowance {
-    /// So little of everything that the command may hold the locks of resident trees. It takes a few milliseconds at
-    /// most. One that needs more is evaluated again with another allowance.
-    Brief,
     Standard,
     /// More work, for removing a long range of elements. Each can be removed only once, so this cannot be repeated.
     LongRemoval,
@@ -31,6 +28,8 @@ pub(in crate::command) struct Budget {
     max_value_len: usize,
     allowance: Allowance,
     spent: [u64; Limit::ALL.len()],
+    /// The total of all limits at which a [brief](Budget::briefly) evaluation ends.
+    brief_until: u64,
     /// The units for which memory has been claimed, or `None` if the evaluation must not depend on local memory.
     claimed: Option<u64>,
     /// The claim that has failed, if any.
@@ -45,6 +44,7 @@ impl Budget {
             max_value_len,
             allowance: Allowance::Standard,
             spent: Default::default(),
+            brief_until: u64::MAX,
             claimed: None,
             out_of_memory: None,
             trees: 0,
@@ -56,10 +56,19 @@ impl Budget {
         Budget { claimed: Some(0), ..Budget::new(max_value_len) }
     }
 
-    /// Returns a budget with [`Allowance::Brief`].
-    #[inline]
-    pub(in crate::command) fn brief(max_value_len: usize) -> Budget {
-        Budget { allowance: Allowance::Brief, ..Budget::new(max_value_len) }
+    /// Runs `evaluate` with so little of everything that it takes a few milliseconds at most, and may hold locks and
+    /// keep a journal. If it needs more, it fails at a limit, and must be repeated with the budget as it was before.
+    #[inline(always)]
+    pub(in crate::command) fn briefly<T>(&mut self, evaluate: impl FnOnce(&mut Budget) -> T) -> T {
+        self.brief_until = self.total().saturating_add(CLAIM_STEP as u64);
+        let result = evaluate(self);
+        self.brief_until = u64::MAX;
+        result
+    }
+
+    #[inline(always)]
+    fn total(&self) -> u64 {
+        self.spent.iter().fold(0, |total, spent| total.saturating_add(*spent))
     }
 
     /// Returns a [local](Budget::local) budget with [`Allowance::LargeRead`].
@@ -83,9 +92,7 @@ impl Budget {
     }
 
     pub(in crate::command) fn allow(&mut self, allowance: Allowance) {
-        if self.allowance != Allowance::Brief {
-            self.allowance = self.allowance.max(allowance);
-        }
+        self.allowance = self.allowance.max(allowance);
     }
 
     /// Returns whether the command may name any number of keys.
@@ -102,7 +109,7 @@ impl Budget {
     }
 
     fn check(&mut self, limit: Limit) -> Result<(), CommandError> {
-        if self.allowance == Allowance::Brief {
+        if self.total() > self.brief_until {
             return Err(CommandError::OverLimit { limit, max: CLAIM_STEP as u64 });
         }
         if self.spent(limit) > limit.max(self.max_value_len) {

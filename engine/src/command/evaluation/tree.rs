@@ -10,8 +10,8 @@
 //! A command [opens](Tree::open) a tree, changes it in memory, and [saves](OpenTree::save) it. It gets one of two kinds,
 //! and cannot tell which:
 //!
-//! - A **resident** tree is [lent](Loan) by the store. Saving encodes nothing. The store commits the changes, which
-//!   makes the tree *dirty*, or rolls them back. It writes a dirty tree back later.
+//! - A **resident** tree is [lent](Loan) by the store, or by the key table of a transaction. Saving encodes nothing. The
+//!   lender commits the changes, which makes the tree *dirty*, or rolls them back. It writes a dirty tree back later.
 //! - A **private** tree starts from current records, and is dropped if the command fails. Saving it turns each changed
 //!   node into one effect.
 //!
@@ -46,6 +46,7 @@ pub(crate) use loan::LoanState;
 pub(in crate::command) use open::OpenTree;
 pub use orphan::OrphanPart;
 pub(in crate::command) use orphan::reap;
+pub(in crate::command) use private::MAX_OPEN_WORK;
 pub(crate) use private::PrivateTrees;
 pub(crate) use records::DirtyRecord;
 pub use records::{Head, NodeId, TreeId, max_record_value_len};
@@ -135,7 +136,7 @@ impl Tree {
     }
 
     /// Decodes a head for the command with the revision `now`.
-    fn decode(owner: Key<'_>, stored: Stored<'_>, now: Revision) -> Result<Box<Tree>, Fault> {
+    pub(in crate::command) fn decode(owner: Key<'_>, stored: Stored<'_>, now: Revision) -> Result<Box<Tree>, Fault> {
         let head = Head::decode(stored.value).ok_or_else(|| malformed(owner.name))?;
         let root = Node::decode(head.root).filter(|(root, _)| root.is_leaf() == head.tree.is_none());
         let (root, len) = root.ok_or_else(|| malformed(owner.name))?;

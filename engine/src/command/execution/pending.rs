@@ -2,13 +2,15 @@
 
 use super::evaluate;
 use super::local_read::{ReadTime, read_local};
-use super::write_set::Overlay;
-use crate::command::evaluation::view::Stored;
+use crate::command::evaluation::view::{Stored, View, Walk};
 use crate::command::evaluation::{Context, Effect, Effects};
 use crate::command::plan::Plan;
+use crate::command::range::{Order, Range};
 use crate::command::reply::Reply;
+use crate::command::settings::{EvaluationSettings, Settings};
 use crate::error::Fault;
-use crate::key::Key;
+use crate::key::{Key, Space};
+use crate::version::ClusterVersion;
 
 /// The effects of a [blind](Plan::is_blind) command that has not been executed. They do not depend on the state, so
 /// a recovering replica can read one of its keys without installing the segments of the others.
@@ -22,7 +24,8 @@ impl PendingWrite {
     /// Evaluates a command as an active cluster does. The result has no keys if the command is not blind, or fails,
     /// for example on an oversized value.
     pub fn of(plan: &Plan, context: Context) -> PendingWrite {
-        let outcome = plan.is_blind().then(|| evaluate(plan, &Overlay::empty(context.revision), context));
+        let empty = PendingWrite { context, effects: Effects::new() };
+        let outcome = plan.is_blind().then(|| evaluate(plan, &Alone(&empty), context));
         let effects = outcome.map(|outcome| outcome.expect("an empty view has no faults").effects);
         PendingWrite { context, effects: effects.unwrap_or_default() }
     }
@@ -46,8 +49,32 @@ impl PendingWrite {
 
     /// Like [`Store::read_local`](crate::engine::Store::read_local), on a state that has only these keys.
     pub fn read_local(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        let mut view = Overlay::empty(self.context.revision);
-        view.apply(self.effects.clone())?;
-        read_local(plan, &view, time, self.context.max_value_len, None)
+        read_local(plan, &Alone(self), time, self.context.max_value_len, None)
+    }
+}
+
+/// A state that has only the keys of one write, for commands on named strings. One that succeeds on it does the same
+/// with any settings.
+struct Alone<'w>(&'w PendingWrite);
+
+impl View for Alone<'_> {
+    fn settings(&self) -> EvaluationSettings {
+        Settings::at(ClusterVersion::OLDEST).for_evaluation()
+    }
+
+    fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
+        Ok(self.0.stored(key))
+    }
+
+    fn walk(&self, _: Space, _: &Range, _: Order, _: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk) -> Result<(), Fault> {
+        unreachable!("a whole-keyspace command needs the whole state")
+    }
+
+    fn scan(&self, _: Space, _: u64, _: usize, _: &mut dyn FnMut(&[u8], Stored<'_>)) -> Result<u64, Fault> {
+        unreachable!("a whole-keyspace command needs the whole state")
+    }
+
+    fn count(&self, _: Space) -> Result<u64, Fault> {
+        unreachable!("a whole-keyspace command needs the whole state")
     }
 }

@@ -266,6 +266,7 @@ fn transfer(
     if !replace && cx.in_database(database, |cx| cx.lookup(destination))?.is_some() {
         return Ok(false);
     }
+    Tree::require_current_records(cx, from)?;
     cx.in_database(database, |cx| {
         cx.notify_recreated(destination)?;
         match (Head::of(stored).and_then(|head| head.tree), source) {

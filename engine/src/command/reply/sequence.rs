@@ -18,6 +18,9 @@ pub enum Form {
     Pairs,
 }
 
+/// The bytes that are allocated for the first item, so that a short reply needs no second allocation.
+const FIRST_CAPACITY: usize = 256;
+
 /// An element of a [`Sequence`], or the start of one.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Item<'a> {
@@ -78,6 +81,9 @@ impl Sequence {
             Item::Array(len) => (4, len, &[]),
             Item::NullArray => (5, 0, &[]),
         };
+        if self.packed.capacity() == 0 {
+            self.packed.reserve(FIRST_CAPACITY);
+        }
         varint::put(&mut self.packed, (len as u64) << 3 | kind);
         self.packed.extend_from_slice(bytes);
         self.elements += usize::from(self.nested == 0);

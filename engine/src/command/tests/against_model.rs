@@ -75,7 +75,7 @@ proptest! {
                 let transaction = crate::command::Transaction {
                     preconditions: vec![],
                     commands: vec![other, scan.clone()],
-                    all_or_nothing: false, guard: None, drafted: None
+                    all_or_nothing: false
                 };
                 match state.execute(&Command::from(transaction), context) {
                     Reply::Transaction(mut replies) => replies.pop().unwrap(),

@@ -49,7 +49,7 @@ fn precondition_watches_its_own_database() {
     let mut session = Session::with("k", "v");
     let preconditions = vec![Precondition { key: KeyBuf::new(other(), "k"), revision: None }];
     let commands = vec![in_other(put("k", "other", Expiry::Never))];
-    let create = Transaction { preconditions, commands, all_or_nothing: false, guard: None, drafted: None };
+    let create = Transaction { preconditions, commands, all_or_nothing: false };
     assert!(matches!(session.run(create.clone()), Reply::Transaction(_)));
     assert_eq!(session.run(create), Reply::Aborted);
     assert_eq!(session.value("k"), Some(&b"v"[..]));

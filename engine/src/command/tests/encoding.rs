@@ -13,7 +13,7 @@ use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::family::list::Side;
 use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
-    Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush, Guard,
+    Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush,
     HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition, Publish, Put,
     PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, SplitId, SplitStep, StringCommand, Transaction,
     TreeId, Unmet,
@@ -46,8 +46,7 @@ pub(super) fn samples() -> Vec<Command> {
         Precondition { key: KeyBuf::new(other, key()), revision: None },
     ];
     let commands = vec![Command::new(other, DatabaseCommand::Count)];
-    let guard = Some(Guard { revision: Revision::from_raw(8), now_ms: 9 });
-    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true, guard, drafted: None }.into()];
+    let mut all = vec![Transaction { preconditions, commands, all_or_nothing: true }.into()];
     all.push(Publish { channel: key(), message: "text".into(), is_sharded: true }.into());
     all.extend(database().into_iter().map(Command::from));
     all.extend(keyspace(other).into_iter().map(Command::from));
@@ -97,14 +96,13 @@ fn apply(flush: Flush) -> Command {
         Message::Publish(Publish { channel: key(), message: "text".into(), is_sharded: false }),
         Message::Event(KeyEvent { name: "hset".into(), key: key().into(), flags: "Kh".parse().unwrap() }),
     ];
-    Apply { guard: Guard { revision: Revision::from_raw(8), now_ms: 9 }, effects, messages, flush: Some(flush) }.into()
+    Apply { effects, messages, flush: Some(flush) }.into()
 }
 
 fn apply_with_chunks() -> Command {
     let head =
         Effect::Put { key: key().into(), value_type: ValueType::ChunkedString, value: "head".into(), expires_at_ms: 0 };
-    let guard = Guard { revision: Revision::from_raw(8), now_ms: 9 };
-    Apply { guard, effects: vec![head], messages: Vec::new(), flush: None }.into()
+    Apply { effects: vec![head], messages: Vec::new(), flush: None }.into()
 }
 
 fn delivery() -> [DeliveryCommand; 2] {

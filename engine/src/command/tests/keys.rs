@@ -14,7 +14,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None })
+    Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
 }
 
 fn picks(count: u64) -> impl Iterator<Item = Command> {

@@ -43,16 +43,7 @@ fn too_many_matches_delete_nothing() {
     let too_many = over(Limit::RangeDeletions, MAX_RANGE_LIMIT as usize);
     assert_eq!(run(delete(u32::MAX)), too_many);
     let commands = vec![delete(MAX_RANGE_LIMIT), delete(1)];
-    assert_eq!(
-        run(Command::from(Transaction {
-            preconditions: vec![],
-            commands,
-            all_or_nothing: false,
-            guard: None,
-            drafted: None
-        })),
-        too_many
-    );
+    assert_eq!(run(Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: false })), too_many);
     assert!(matches!(run(delete(1)), Reply::RangeDeleted { count: 1, .. }));
     assert!(matches!(run(delete(u32::MAX)), Reply::RangeDeleted { count: MAX_RANGE_LIMIT, .. }));
 }

@@ -1,7 +1,7 @@
 //! Keyspace notifications and messages. The names and order of events are compared with a real server elsewhere.
 
 use super::{Session, put};
-use crate::command::{Action, Command, Expiry, Guard, KeyspaceCommand, Message, Publish, Put, PutMode, Transaction};
+use crate::command::{Action, Command, Expiry, KeyspaceCommand, Message, Publish, Put, PutMode, Transaction};
 use crate::key::{KeyBuf, ValueType};
 use crate::testing::model::Model;
 use crate::testing::state::MapState;
@@ -71,7 +71,7 @@ fn only_successful_parts_of_committed_transactions_have_messages() {
     let create = Put::new(PutMode::Create, "key", "").into();
     let commands =
         vec![publish("first"), put("key", "", Expiry::Never), create, publish(&"x".repeat(65)), publish("last")];
-    let committed = Transaction::guarded(Guard::of(session.context), commands);
+    let committed = Transaction::of(commands);
     let texts = |transaction: Transaction| {
         let messages = session.state.evaluate(&transaction.into(), session.context).messages;
         let published = messages.into_iter().flat_map(|message| match message {

@@ -11,7 +11,7 @@ use crate::position::Revision;
 use crate::testing::state::scan_all;
 
 fn all_or_nothing(commands: Vec<Command>) -> Command {
-    Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: true, guard: None, drafted: None })
+    Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: true })
 }
 
 fn delete(key: &'static str) -> Command {
@@ -186,8 +186,6 @@ fn failed_precondition_aborts() {
             preconditions: vec![Precondition { key: "k".into(), revision }],
             commands: vec![put("done", "1", Expiry::Never)],
             all_or_nothing: false,
-            guard: None,
-            drafted: None,
         })
     };
     assert_eq!(session.run(guarded(None)), Reply::Aborted);
@@ -223,7 +221,7 @@ fn truncated_range_read_rolls_back() {
     let run = |session: &mut Session, limit, all_or_nothing| {
         let read = Command::from(DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), limit)));
         let commands = vec![put("done", "1", Expiry::Never), read];
-        session.run(Transaction { preconditions: vec![], commands, all_or_nothing, guard: None, drafted: None })
+        session.run(Transaction { preconditions: vec![], commands, all_or_nothing })
     };
     let error = CommandError::TooManyRows { count };
     assert_eq!(run(&mut session, u32::MAX, true), Reply::RolledBack { index: 1, error });

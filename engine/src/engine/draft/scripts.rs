@@ -5,8 +5,8 @@
 
 use super::{Draft, DraftError, upgrade};
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, MAX_CLASS_LEN, ScriptId};
-use crate::command::{Action, Command, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
-use crate::key::{Key, Space};
+use crate::command::{Action, Command, Footprint, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
+use crate::key::{Key, KeyHash, Space};
 use bytes::Bytes;
 
 /// Maximum number of pinned scripts.
@@ -21,7 +21,8 @@ impl Draft {
     /// This and the other methods on scripts fail as [`Draft::evaluate`] does.
     pub fn has_script(&mut self, id: &ScriptId) -> Result<bool, DraftError> {
         let key = Key::new(Space::SCRIPTS, id);
-        match self.steps.contains(key) {
+        self.check_conflicts(Footprint::Keys, std::iter::once(KeyHash::of(key, self.seed)))?;
+        match self.steps.table().contains(key) {
             Some(is_stored) => Ok(is_stored),
             None => Ok(upgrade(&self.engine)?.store.contains(key)?),
         }

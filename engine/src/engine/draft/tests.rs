@@ -1,15 +1,15 @@
-//! Tests of drafts, guards and stored scripts.
+//! Tests of drafts and stored scripts.
 
 use super::scripts::MAX_EVICTABLE;
-use super::{Draft, DraftError};
+use super::{Draft, DraftError, InFlight};
 use crate::command::family::stream::{NewId, Progress, Reader, SEEN_PRECISION_MS, StreamOperation};
 use crate::command::{
-    Action, Command, Context, DatabaseCommand, Effect, Guard, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEY_LEN,
+    Action, Command, Context, DatabaseCommand, Effect, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEY_LEN,
     MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StreamCommand, WriteKind,
 };
 use crate::engine::{Engine, EngineOptions};
 use crate::env::sim::environment;
-use crate::key::Space;
+use crate::key::{Key, Space};
 use crate::position::Instance;
 use crate::testing::model::{Model, agree};
 use crate::testing::strategies::{MAX_VALUE_LEN, databases, history};
@@ -26,7 +26,7 @@ fn open(max_value_len: u32) -> Arc<Engine> {
 }
 
 fn begin(engine: &Arc<Engine>, instance: u64, now_ms: u64) -> Draft {
-    Draft::new(engine, Guard { revision: Instance::new(instance).unwrap().revision(0), now_ms }, MAX_SIZE)
+    Draft::new(engine, Instance::new(instance).unwrap().revision(0), now_ms, MAX_SIZE)
 }
 
 fn close(draft: &mut Draft) -> Option<(Context, Command)> {
@@ -91,32 +91,54 @@ fn consumer_of_a_stream_may_use_the_reserve_of_the_disk() {
 }
 
 #[test]
-fn guard_fails_at_any_other_revision_or_time() {
+fn outcome_is_committed_only_at_its_instance_and_time() {
     let engine = open(100);
     let mut draft = begin(&engine, 7, 1000);
     draft.evaluate(&put("key", "value")).unwrap();
-    let (context, command) = close(&mut draft).unwrap();
-    assert!(command.prepared(context, || true).is_some());
-    assert!(!command.is_blind(), "recovery must not take its write for granted");
-    let instance = context.revision.instance();
-    for (revision, now_ms) in
-        [(instance.revision(1), 1000), (instance.next().revision(0), 1000), (context.revision, 1001)]
-    {
-        let elsewhere = Context { revision, now_ms, ..context };
-        assert_eq!(engine.store().execute(&command, elsewhere).unwrap(), Reply::Aborted);
-        assert_eq!(Model::new().execute(&command, elsewhere), Reply::Aborted);
-    }
+    let (plan, (drafted, _)) = (draft.close().unwrap(), draft.finish().unwrap());
+    let commit = |instance, now_ms| drafted.commit(&engine, plan.iter(), Instance::new(instance).unwrap(), now_ms);
+    assert!(!commit(8, 1000).unwrap() && !commit(7, 1001).unwrap());
     assert_eq!(engine.store().key_count(), 0);
-    execute(&engine, (context, command));
+    assert!(commit(7, 1000).unwrap());
     assert_eq!(engine.store().key_count(), 1);
+}
+
+#[test]
+fn draft_with_unclosed_writes_has_no_outcome() {
+    let engine = open(100);
+    let mut draft = begin(&engine, 1, 1000);
+    draft.evaluate(&put("kept", "value")).unwrap();
+    draft.close().unwrap();
+    draft.evaluate(&put("discarded", "value")).unwrap();
+    assert!(draft.finish().is_none());
+}
+
+#[test]
+fn only_keys_of_other_batches_in_flight_conflict() {
+    let engine = open(100);
+    let digest = |key: Key<'_>| engine.store().hash(key).digest();
+    let written = [digest("busy".into()), digest(Key::new(Space::SCRIPTS, &id(1)))];
+    let follow = || {
+        let mut draft = begin(&engine, 2, 1000);
+        let may_write = Box::new(move |digest| written.contains(&digest));
+        draft.follow(InFlight { executed: Instance::ZERO, drafted: None, may_write });
+        draft.evaluate(&put("free", "value")).unwrap();
+        assert!(!draft.has_script(&id(2)).unwrap() && !draft.has_conflict());
+        draft
+    };
+    let read = KeyspaceCommand::Exists { keys: vec!["free".into(), "busy".into()] }.into();
+    for command in [put("busy", "value"), read, DatabaseCommand::Count.into()] {
+        let mut draft = follow();
+        assert!(matches!(draft.evaluate(&command), Err(DraftError::Conflict)) && draft.has_conflict());
+    }
+    assert!(matches!(follow().has_script(&id(1)), Err(DraftError::Conflict)));
 }
 
 #[test]
 fn transaction_fits_its_maximum_size() {
     let engine = open(1000);
-    let guard = Guard { revision: Instance::MAX.revision(0), now_ms: u64::MAX };
     let sizes = (0..1000).map_while(|len| {
-        let mut draft = Draft::new(&engine, guard, 500);
+        let mut draft = Draft::new(&engine, Instance::MAX.revision(0), u64::MAX, 500);
         draft.evaluate(&put("key", vec![0; len])).ok()?;
         let (_, command) = close(&mut draft)?;
         command.is_transaction().then(|| crate::testing::plan(&command).size())
@@ -176,14 +198,14 @@ fn stored_bytes_are_bounded() {
 #[test]
 fn drafted_effects_are_bounded_for_the_whole_draft() {
     let engine = open(1 << 20);
-    let rewrite = put("key", vec![0; 1_000_000]);
-    let mut draft = begin(&engine, 1, 1000);
-    let kept = (0..40).filter_map(|_| {
-        draft.evaluate(&rewrite).unwrap();
-        let (context, command) = close(&mut draft).unwrap();
-        command.prepared(context, || true).map(drop)
-    });
-    assert_eq!(kept.count(), 16);
+    for (keys, is_kept) in [(10, true), (20, false)] {
+        let mut draft = begin(&engine, 1, 1000);
+        for number in 0..40 {
+            draft.evaluate(&Put::new(PutMode::Upsert, (number % keys).to_string(), vec![0; 1_000_000]).into()).unwrap();
+            draft.close().unwrap();
+        }
+        assert_eq!(draft.finish().is_some(), is_kept);
+    }
 }
 
 #[test]
@@ -220,14 +242,13 @@ fn memory_of_records_and_messages_is_bounded() {
 }
 
 #[test]
-fn misplaced_or_malformed_records_have_no_effect() {
+fn malformed_records_have_no_effect() {
     let engine = open(100);
     let mut draft = begin(&engine, 1, 1000);
     draft.log_records_beyond(64);
     draft.evaluate(&put("key", "value")).unwrap();
     draft.evaluate(&Publish { channel: "channel".into(), message: "text".into(), is_sharded: false }.into()).unwrap();
     let (context, command) = close(&mut draft).unwrap();
-    assert_eq!(engine.store().execute(&command, Context { now_ms: 1001, ..context }).unwrap(), Reply::Aborted);
     for invalid in [
         Effect::Flush,
         Effect::Delete { key: "key".into() },

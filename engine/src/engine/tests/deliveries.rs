@@ -6,7 +6,7 @@ use crate::command::family::delivery::{DROPPED, DeliverySlot, RETURNED};
 use crate::command::family::keyspace::{ExpiryRule, TimeForm};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::{
-    Command, Context, DatabaseCommand, DeliveryCommand, Expiry, Guard, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Put,
+    Command, Context, DatabaseCommand, DeliveryCommand, Expiry, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Put,
     PutMode, Reply, StringCommand, Transaction,
 };
 use crate::engine::{Draft, Engine};
@@ -142,13 +142,7 @@ fn large_flushes() -> Vec<Command> {
 
 #[test]
 fn delivery_outlives_flushes_of_databases() {
-    let both = Transaction {
-        preconditions: vec![],
-        commands: large_flushes(),
-        all_or_nothing: true,
-        guard: None,
-        drafted: None,
-    };
+    let both = Transaction { preconditions: vec![], commands: large_flushes(), all_or_nothing: true };
     for commands in [large_flushes(), vec![both.into()]] {
         let mut bench = Bench::new();
         for command in commands {
@@ -163,7 +157,7 @@ fn delivery_outlives_flushes_of_databases() {
 fn delivery_outlives_flushes_in_draft() {
     let mut bench = Bench::new();
     let Context { revision, now_ms, .. } = bench.context;
-    let mut draft = Draft::new(&bench.engine, Guard { revision, now_ms }, 1 << 20);
+    let mut draft = Draft::new(&bench.engine, revision, now_ms, 1 << 20);
     for command in large_flushes() {
         assert!(!draft.evaluate(&command).unwrap().is_failure());
     }

@@ -36,8 +36,6 @@ fn rejected_flush_has_no_effect() {
             Command::from(Put::new(PutMode::Upsert, "new", vec![1; 100_000])),
         ],
         all_or_nothing: true,
-        guard: None,
-        drafted: None,
     });
     let paths = disk.paths();
     for free in [0, 50_000, 100_000] {
@@ -63,13 +61,7 @@ fn write_after_flush_allocates_only_its_segment() {
         Command::from(DatabaseCommand::FlushAll),
         Command::from(Put::new(PutMode::Upsert, "new", vec![1; 100_000])),
     ];
-    let flush = Command::from(Transaction {
-        preconditions: Vec::new(),
-        commands,
-        all_or_nothing: true,
-        guard: None,
-        drafted: None,
-    });
+    let flush = Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true });
     fill(&disk, 200_000);
     assert!(!engine.store().execute(&flush, context(1)).unwrap().is_failure());
     assert_eq!(disk.list(Path::new("/data/segments")).unwrap().len(), 1);

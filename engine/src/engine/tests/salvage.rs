@@ -6,7 +6,7 @@ use crate::command::family::delivery::DeliverySlot;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry};
 use crate::command::{
-    Action, Apply, Command, Context, DatabaseCommand, DeliveryCommand, Guard, Head, KeyspaceCommand, ListCommand, Put,
+    Action, Apply, Command, Context, DatabaseCommand, DeliveryCommand, Head, KeyspaceCommand, ListCommand, Put,
     PutMode, Stored, StringCommand, Transaction, evaluate,
 };
 use crate::directory::manifest::Manifest;
@@ -534,13 +534,7 @@ fn tree_that_may_have_another_id_is_doubtful() {
     let value = source.find("vvvv");
     source.damage(0, |bytes| bytes[value] ^= 1);
     let commands = vec![push("before", 30), append("lost"), push("one", 30), push("two", 30), set("plain", "")];
-    let transaction = source.step(Transaction {
-        preconditions: Vec::new(),
-        commands,
-        all_or_nothing: false,
-        guard: None,
-        drafted: None,
-    });
+    let transaction = source.step(Transaction { preconditions: Vec::new(), commands, all_or_nothing: false });
     truth.execute(&transaction.command, transaction.context);
     let rename =
         source.step(KeyspaceCommand::Rename { source: "one".into(), destination: "new".into(), replace: true });
@@ -577,7 +571,7 @@ fn failed_salvage_can_be_repeated() {
 fn as_large_call(state: &MapState, Step { command, context }: Step) -> Step {
     let mut effects = evaluate(&crate::testing::plan(&command), state, context).unwrap().effects.to_vec();
     effects.sort_by(|one, other| one.key().cmp(&other.key()));
-    let apply = Apply { guard: Guard::of(context), effects, messages: Vec::new(), flush: command.flush() };
+    let apply = Apply { effects, messages: Vec::new(), flush: command.flush() };
     Step { command: Action::from(apply).into(), context }
 }
 

@@ -3,6 +3,7 @@
 //! The reference decodes every tree and writes every record for each command.
 
 mod dirty_trees;
+mod rounds;
 
 use super::full_disk::fill;
 use crate::command::family::collection::Indexes;
@@ -10,8 +11,8 @@ use crate::command::family::keyspace::{ExpiryRule, Property};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::set::{SetOperation, SetOperator};
 use crate::command::{
-    Command, Context, DatabaseCommand, Expiry, Guard, KeyspaceCommand, ListCommand, Plan, Put, PutMode, Range,
-    RangeQuery, ReadTime, Reply, SetCommand, Settings, Transaction,
+    Command, Context, DatabaseCommand, Expiry, KeyspaceCommand, ListCommand, Put, PutMode, Range, RangeQuery, ReadTime,
+    Reply, SetCommand, Settings, Transaction,
 };
 use crate::engine::{Among, Draft, Engine, EngineOptions, Identity, Published};
 use crate::env::sim::{Faults, SimDisk, environment};
@@ -53,7 +54,7 @@ struct Replica {
 
 #[derive(Debug, PartialEq)]
 struct State {
-    records_and_tombstones: BTreeSet<String>,
+    records_and_tombstones: BTreeSet<(String, u64)>,
     totals: Vec<Totals>,
 }
 
@@ -80,7 +81,7 @@ impl Replica {
             while let Ok(digest) = u32::try_from(from) {
                 let (among, limits) = (Among::ChangedSince(Instance::ZERO), (1 << 16, 1 << 30));
                 let end = cut.versions(segment, digest, among, limits, &|_| false, &mut |_, revision, found| {
-                    records.insert(format!("{found:?} at {revision:?}"));
+                    records.insert((format!("{found:?}"), revision.get()));
                 });
                 from = end.unwrap();
             }
@@ -224,36 +225,6 @@ proptest! {
         assert_eq!(disturbed, reference);
     }
 
-    /// A round may commit only its first calls, or none. The rest must leave no trace at the leader.
-    #[test]
-    #[ignore = "slow: takes several seconds"]
-    fn drafted_effects_equal_evaluation(
-        steps in history(1..=150),
-        round_len in 20..80_usize,
-        call_len in 1..10_usize,
-        committed in vec(0..20_usize, 8),
-        seeds in any::<[u64; 2]>(),
-    ) {
-        let [mut follower, mut leader] = seeds.map(Policy::Random).map(Replica::open);
-        for ((round, instance), committed) in steps.chunks(round_len).zip(1..).zip(committed) {
-            let (revision, now_ms) = (Instance::new(instance).unwrap().revision(0), round[0].context.now_ms);
-            let (mut draft, mut drafted) = (Draft::new(&leader.engine, Guard { revision, now_ms }, 1 << 20), Vec::new());
-            for call in round.chunks(call_len) {
-                for command in call.iter().flat_map(|step| step.command.parts()).filter(|part| !part.is_transaction()) {
-                    draft.evaluate(command).unwrap();
-                    leader.disturb();
-                }
-                drafted.extend(draft.close().unwrap().map(Plan::into_command));
-            }
-            drafted.truncate(committed);
-            let expected = follower.execute(&batch_of(instance, now_ms, drafted.iter().map(decoded)));
-            assert_eq!(leader.execute(&batch_of(instance, now_ms, drafted)), expected);
-            assert_eq!(leader.engine.store().digests().unwrap(), follower.engine.store().digests().unwrap());
-            assert_eq!(leader.messages(instance), follower.messages(instance));
-        }
-        assert_eq!(leader.state(), follower.state());
-    }
-
     /// The last call of each round is large, so its records must not include those of the earlier calls.
     #[test]
     #[ignore = "slow: takes several seconds"]
@@ -265,10 +236,10 @@ proptest! {
     ) {
         let mut replicas = [Policy::Never; 2].map(Replica::open);
         for (round, instance) in steps.chunks(calls * call_len).zip(1..) {
-            let guard = Guard { revision: Instance::new(instance).unwrap().revision(0), now_ms: round[0].context.now_ms };
+            let now_ms = round[0].context.now_ms;
             let mut results = Vec::new();
             for (replica, last_size) in replicas.iter_mut().zip([1 << 20, max_size]) {
-                let (mut draft, mut batch) = (Draft::new(&replica.engine, guard, 1 << 20), Vec::new());
+                let (mut draft, mut batch) = (Draft::new(&replica.engine, Instance::new(instance).unwrap().revision(0), now_ms, 1 << 20), Vec::new());
                 for (call, number) in round.chunks(call_len).zip(1..) {
                     if number == calls {
                         draft.log_records_beyond(last_size);
@@ -279,7 +250,7 @@ proptest! {
                     batch.extend(draft.close().unwrap().map(|plan| decoded(plan.command())));
                 }
                 let flushes: Vec<_> = batch.iter().map(Command::flush).collect();
-                replica.execute(&batch_of(instance, guard.now_ms, batch));
+                replica.execute(&batch_of(instance, now_ms, batch));
                 results.push((replica.state(), replica.messages(instance), flushes));
             }
             assert_eq!(results[0], results[1]);
@@ -312,7 +283,7 @@ fn delete(key: &'static str) -> Command {
 }
 
 fn transaction(commands: Vec<Command>, all_or_nothing: bool) -> Command {
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing, guard: None, drafted: None }.into()
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing }.into()
 }
 
 /// Returns a replica with a deep list and a deep set.
@@ -361,13 +332,13 @@ fn commands_that_bypass_the_tree_see_its_changes() {
         let [reference, dirty] = [Policy::Always, Policy::Never].map(|policy| {
             let run = |form: usize| {
                 let mut replica = with_collections(policy);
-                let guard = Guard { revision: Instance::new(2).unwrap().revision(0), now_ms: 1000 };
                 let command = match form {
                     0 => case.clone(),
                     1 => transaction(around.clone(), false),
                     2 => transaction([&around[..], std::slice::from_ref(&fails_halfway)].concat(), true),
                     _ => {
-                        let mut draft = Draft::new(&replica.engine, guard, 4 << 20);
+                        let mut draft =
+                            Draft::new(&replica.engine, Instance::new(2).unwrap().revision(0), 1000, 4 << 20);
                         around.iter().for_each(|command| drop(draft.evaluate(command).unwrap()));
                         draft.close().unwrap().unwrap().into_command()
                     }

@@ -6,7 +6,7 @@ use crate::key::{Key, KeyBuf, KeyHash, SegmentId};
 use crate::position::Revision;
 use crate::segment::image::{BadLine, Image, ImageBuilder};
 use crate::segment::record::Pointer;
-use crate::segment::{Content, Segment, SegmentCut};
+use crate::segment::{Absent, Content, Segment, SegmentCut};
 use std::path::Path;
 use std::sync::OnceLock;
 
@@ -94,9 +94,9 @@ fn space_distinguishes_equal_names_with_equal_hashes() {
     let mut guard = segment.lock(&place).unwrap();
     guard.installed_mut().reserve(1000).unwrap();
     for key in keys {
-        guard.append(hash, key, &Content { value: Some(&[key.space.get()]), ..tombstone }).unwrap();
+        guard.append(hash, key, &Content { value: Some(&[key.space.get()]), ..tombstone }, Absent::Skip).unwrap();
     }
-    guard.append(hash, keys[1], &tombstone).unwrap();
+    guard.append(hash, keys[1], &tombstone, Absent::Skip).unwrap();
     let values = keys.map(|key| guard.installed().stored(hash, key).unwrap().map(|it| it.value[0]));
     assert_eq!(values, [Some(0), None, Some(15)]);
 }

@@ -7,7 +7,7 @@ use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space, ValueType, 
 use crate::position::{Instance, Revision};
 use crate::segment::installed::ImageAt;
 use crate::segment::record::RecordHead;
-use crate::segment::{Content, Place, Segment, SegmentCut, Totals, compact, refresh_at};
+use crate::segment::{Absent, Content, Place, Segment, SegmentCut, Totals, compact, refresh_at};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cell::RefCell;
@@ -70,7 +70,7 @@ pub(super) fn append(segment: &Segment, place: &Place, key: Key<'_>, value: Opti
     installed.reserve(record_len(key.name.len(), value.map_or(0, <[u8]>::len))).unwrap();
     let content = value.map_or(Content::tombstone(revision), |value| content(value, revision));
     let hash = installed.hash(key);
-    guard.append(hash, key, &content).unwrap();
+    guard.append(hash, key, &content, Absent::Skip).unwrap();
 }
 
 struct Kept {

@@ -1,16 +1,12 @@
 //! The model of a cluster that is not active.
 
-use crate::command::{
-    Action, Command, CommandError, Context, DeliveryCommand, Guard, KeyspaceCommand, Reply, ShardState,
-};
+use crate::command::{Action, Command, CommandError, DeliveryCommand, KeyspaceCommand, Reply, ShardState};
 use crate::key::Space;
 
 /// Returns the reply to a command that a cluster in this state does not execute.
-pub(super) fn refusal(state: ShardState, command: &Command, context: Context) -> Option<Reply> {
+pub(super) fn refusal(state: ShardState, command: &Command) -> Option<Reply> {
     match &command.action {
         _ if state == ShardState::Active => None,
-        _ if command.guard().is_some_and(|guard| guard != Guard::of(context)) => Some(Reply::Aborted),
-        _ if command.guard().is_some() && command.parts().is_empty() => None,
         Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => None,
         Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => None,
         Action::Keyspace(KeyspaceCommand::Delete { .. }) if command.database == Space::DELIVERIES => None,

@@ -13,9 +13,6 @@ pub(super) fn names(transaction: &Transaction) -> Vec<&Bytes> {
 
 impl Model {
     pub(super) fn transaction(&mut self, transaction: &Transaction, context: Context) -> Checked {
-        if transaction.guard.is_some_and(|it| it.revision != context.revision || it.now_ms != context.now_ms) {
-            return Ok(Reply::Aborted);
-        }
         for Precondition { key, revision } in &transaction.preconditions {
             if self.get(key.as_key(), context.now_ms).map(|record| record.revision) != *revision {
                 return Ok(Reply::Aborted);

@@ -28,8 +28,6 @@ pub(super) fn command() -> BoxedStrategy<Command> {
         preconditions: vec![],
         commands: databases().map(|database| Command::new(database, DatabaseCommand::Flush)).into(),
         all_or_nothing: false,
-        guard: None,
-        drafted: None,
     };
     prop_oneof![
         16 => in_database(list::command()),

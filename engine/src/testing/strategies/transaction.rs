@@ -14,15 +14,11 @@ pub(super) fn command() -> impl Strategy<Value = Transaction> {
         preconditions: vec![],
         commands: vec![DatabaseCommand::Count.into()],
         all_or_nothing: false,
-        guard: None,
-        drafted: None,
     }));
     let commands = vec(prop_oneof![30 => single_command(), 1 => nested], 0..8);
     (preconditions, commands, any::<bool>()).prop_map(|(preconditions, commands, all_or_nothing)| Transaction {
         preconditions,
         commands,
         all_or_nothing,
-        guard: None,
-        drafted: None,
     })
 }

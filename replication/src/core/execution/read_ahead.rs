@@ -162,8 +162,14 @@ mod tests {
 
     fn batch(number: u64) -> OldBatch {
         let id = BatchId { proxy: 1, incarnation: 1, sequence: number };
-        let content =
-            Content::Commands { digests: Digests::Everything, payload_len: 9, payload_crc: 9, max_written: 0, work: 0 };
+        let content = Content::Commands {
+            guard: None,
+            digests: Digests::Everything,
+            payload_len: 9,
+            payload_crc: 9,
+            max_written: 0,
+            work: 0,
+        };
         let header = Arc::new(Header { id, time_ms: 0, content });
         OldBatch { number, header, position: LogPosition::new(1 << 40) }
     }

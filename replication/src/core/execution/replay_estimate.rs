@@ -98,6 +98,7 @@ mod tests {
         let mut total_ns = 0;
         for batch in 0..1000 {
             let content = Content::Commands {
+                guard: None,
                 payload_len: 0,
                 payload_crc: 0,
                 max_written: 0,

@@ -4,8 +4,8 @@
 //! resumes at the command that failed: each command is executed completely or not at all. If compaction can prevent
 //! that, the batch [waits](super::space) before it begins.
 //!
-//! Batches go to the [worker pool](super::workers) if there is one. This thread executes the other log entries, batches
-//! that were partially executed out of order, and everything while a multi-key read is in progress.
+//! Batches go to the [worker pool](super::workers) if there is one. This thread executes the other log entries, script
+//! rounds, batches that were partially executed out of order, and everything while a multi-key read is in progress.
 
 use super::{Current, Execution, Totals};
 use crate::batch::LocalCommand;
@@ -23,7 +23,8 @@ use crate::parallelizer::work::execute_in_order;
 use crate::paxos::{Barrier, Delivered, DeliveredContent, StopSign};
 use crate::types::deduplication::Verdict;
 use crate::types::header::{BatchId, Content, Header};
-use skink_engine::engine::Engine;
+use skink_engine::command::{self, Reply};
+use skink_engine::engine::{Drafted, Engine};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::BodyReader;
@@ -160,6 +161,12 @@ impl Execution {
                         self.progress.deliver(instance, &header);
                         drop(ordering.batches.take(&header.id));
                         boundary = Some(Boundary::CheckpointMarker(instance, header.id));
+                    } else if header.content == Content::AbortedRound {
+                        self.progress.deliver(instance, &header);
+                        ordering.payloads.forget(&header.id);
+                        if let Some(reply) = ordering.batches.take(&header.id).and_then(|own| own.reply) {
+                            cx.emit(reply.executed(vec![Reply::Aborted]));
+                        }
                     } else {
                         let is_done = match partial.get_mut(instance).filter(|part| part.is_begun()) {
                             Some(part) => self.execute_rest(cx, ordering, &batch, part, &mut slice.reader)?,
@@ -216,6 +223,7 @@ impl Execution {
         batch: &BacklogBatch<'_>,
         reader: &mut BodyReader<'_>,
     ) -> Result<bool, Fault> {
+        let drafted = batch.header.guard().and_then(|_| ordering.batches.take_drafted(&batch.header.id));
         let mut current = match self.current.take() {
             Some(current) => current,
             None if !self.has_space_for(cx, ordering, batch) => return Ok(false),
@@ -226,8 +234,13 @@ impl Execution {
         };
         let time_ms = self.progress.time_ms.max(batch.header.time_ms);
         let work = Work { instance: batch.instance, time_ms, commands: &current.commands };
+        let mut result = Ok(());
+        if batch.header.guard().is_some() && current.replies.is_empty() {
+            result = execute_round(&cx.engine, &work, drafted.as_deref(), &mut current.replies);
+        }
+        let is_awaited = current.waiter.is_some();
         let result =
-            execute_in_order(&work, &OnEngine::new(&cx.engine), current.waiter.is_some(), &mut current.replies);
+            result.and_then(|()| execute_in_order(&work, &OnEngine::new(&cx.engine), is_awaited, &mut current.replies));
         if result.is_err() {
             self.current = Some(current);
             return self.check_space(result);
@@ -387,7 +400,7 @@ impl Execution {
             let (instance, DeliveredContent::Header { header, payload }) = (next.instance, next.content.clone()) else {
                 break;
             };
-            let Content::Commands { payload_len, .. } = header.content else { break };
+            let Content::Commands { payload_len, guard: None, .. } = header.content else { break };
             let is_begun = partial.get(instance).is_some_and(PartialBatch::is_begun);
             if is_begun || instance > durable || ahead.ids.verdict(&header.id) == Verdict::Skip {
                 break;
@@ -403,7 +416,8 @@ impl Execution {
             let Some((commands, waiter)) = self.take_commands(cx, ordering, &batch, reader)? else { break };
             let (time_ms, _) = ahead.deliver(instance, &header);
             count += commands.len() as u64;
-            bytes += long_commands_len(&commands).max(payload_len as usize);
+            // The command with which a proxy has closed the batch can be thousands of times longer than the payload.
+            bytes += commands.last().map_or(0, |last| last.plan.encoded_len()).max(payload_len as usize);
             self.workers.submit(
                 pool::OwnedWork { instance, time_ms, commands, is_awaited: waiter.is_some() },
                 header,
@@ -433,12 +447,28 @@ impl Execution {
     }
 }
 
-/// Returns the bytes of the commands that can make a batch thousands of times longer than its payload: the transactions
-/// of a script round, and the command with which a proxy has closed the batch.
-fn long_commands_len(commands: &[LocalCommand]) -> usize {
-    let Some((last, earlier)) = commands.split_last() else { return 0 };
-    let drafted = earlier.iter().take_while(|local| local.plan.command().guard().is_some());
-    drafted.chain([last]).map(|local| local.plan.encoded_len()).sum()
+/// Executes the first transactions of a script round together, and usually all. Appends a placeholder for the reply of
+/// each, because the clients get those of the draft.
+fn execute_round(
+    engine: &Engine,
+    work: &Work<'_>,
+    drafted: Option<&Drafted>,
+    replies: &mut Vec<Reply>,
+) -> Result<(), Fault> {
+    let plans = work.commands.iter().map(|local| &local.plan);
+    let max_value_len = engine.format().shape.max_value_len as usize;
+    if drafted.map_or(Ok(false), |drafted| drafted.commit(engine, plans.clone(), work.instance, work.time_ms))? {
+        replies.resize(plans.len(), Reply::Null);
+    }
+    while replies.len() < plans.len() {
+        let revision = work.instance.revision(replies.len() as u16);
+        let context = command::Context { revision, now_ms: work.time_ms, max_value_len };
+        match engine.store().execute_together(plans.clone().skip(replies.len()), context)? {
+            0 => break,
+            count => replies.resize(replies.len() + count, Reply::Null),
+        }
+    }
+    Ok(())
 }
 
 /// Returns where to read a batch that has yet to be executed and whose payload is only in the WAL.

@@ -12,6 +12,7 @@ use crate::batch::{LocalBatch, LocalCommand};
 use crate::core::context::output::{BatchReply, PendingReply};
 use crate::types::header::{BatchId, Header};
 use bytes::Bytes;
+use skink_engine::engine::Drafted;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,6 +27,8 @@ pub(crate) struct Outstanding {
     pub(crate) header: Arc<Header>,
     pub(crate) payload: Bytes,
     pub(crate) commands: Vec<LocalCommand>,
+    /// The outcome of the commands, if they are a script round that need not be evaluated again.
+    drafted: Option<Box<Drafted>>,
     /// The reply callback; `None` if the client has already been answered or there is none.
     pub(crate) reply: Option<PendingReply>,
     submitted: u64,
@@ -121,6 +124,7 @@ impl OwnBatches {
             header,
             payload,
             commands,
+            drafted: None,
             reply: reply.map(PendingReply::new),
             submitted: now,
             proposed: now,
@@ -143,6 +147,24 @@ impl OwnBatches {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Outstanding> {
         self.outstanding.values()
+    }
+
+    /// Attaches the outcome that its draft has computed to a batch.
+    pub(crate) fn set_drafted(&mut self, id: &BatchId, drafted: Drafted) {
+        if let Some(outstanding) = self.outstanding.get_mut(id) {
+            outstanding.drafted = Some(Box::new(drafted));
+        }
+    }
+
+    /// Takes that outcome, if the batch has one.
+    pub(crate) fn take_drafted(&mut self, id: &BatchId) -> Option<Box<Drafted>> {
+        self.outstanding.get_mut(id)?.drafted.take()
+    }
+
+    /// Returns the newest batch of a proxy.
+    pub(crate) fn last_of(&self, proxy: u32) -> Option<&BatchId> {
+        let end = BatchId { proxy, incarnation: u64::MAX, sequence: u64::MAX };
+        self.outstanding.range(..=end).next_back().map(|(id, _)| id).filter(|id| id.proxy == proxy)
     }
 
     /// Removes a batch that is being executed.
@@ -179,7 +201,9 @@ impl OwnBatches {
     /// one.
     pub(crate) fn can_have_made(&self, header: &Header) -> bool {
         match self.outstanding.get(&header.id) {
-            Some(outstanding) => *outstanding.header == *header,
+            Some(Outstanding { header: own, .. }) => {
+                **own == *header || own.guard().is_some() && own.aborted() == *header
+            }
             None => self.can_have_used(&header.id),
         }
     }

@@ -9,8 +9,8 @@ use crate::core::context::{Context, SMALL_PAYLOAD};
 use crate::core::ordering::proposal_queue::ProposalQueue;
 use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::PeerMessage;
-use crate::paxos::{Leadership, ReplicaId, Request};
-use crate::types::header::{BatchId, Content, Header};
+use crate::paxos::{Leadership, ReplicaId, Request, Rule};
+use crate::types::header::{BatchId, Guard, Header};
 use bytes::Bytes;
 use skink_engine::command::Plan;
 use skink_engine::error::Fault;
@@ -103,7 +103,7 @@ impl Ordering {
 
     /// Broadcasts a local batch's payload, provided that the incarnation in its id is durable (O3).
     pub(super) fn broadcast_payload(&self, cx: &mut Context, header: &Header, payload: &Bytes) {
-        if needs_payload(header) && !self.has_unread_wal() {
+        if header.has_payload() && !self.has_unread_wal() {
             let channel = if payload.len() <= SMALL_NEW_PAYLOAD { Channel::Control } else { Channel::Payload };
             cx.broadcast(channel, &PeerMessage::Payload { id: header.id, bytes: payload.clone() });
         }
@@ -141,7 +141,7 @@ impl Ordering {
         if let Some(leader) = self.leader().filter(|leader| *leader != self.id) {
             // The leader requests large payloads itself if it lacks them.
             for (header, payload) in
-                all.iter().filter(|(it, payload)| needs_payload(it) && payload.len() <= SMALL_PAYLOAD)
+                all.iter().filter(|(it, payload)| it.has_payload() && payload.len() <= SMALL_PAYLOAD)
             {
                 cx.send_payload(leader, header.id, payload.clone());
             }
@@ -190,17 +190,36 @@ impl Ordering {
         }
         let mut placed = executed.ids.clone();
         // At startup the WAL may span several configurations, but Paxos holds only the entries of the last one.
-        for id in delivered.chain(self.paxos.ids_after(executed.instance)) {
+        for id in delivered.chain(self.paxos.headers_after(executed.instance).iter().map(|header| header.id)) {
             placed.deliver(&id);
         }
         self.queue.begin(ballot, placed);
         true
     }
 
-    /// Appends a proxy's next queued proposal to the replicated log, or requests its payload.
+    /// Returns the guard that passes if this replica appends a batch now.
+    pub(crate) fn next_guard(&self) -> Guard {
+        let leadership = (self.configuration().id(), self.paxos.promise().to_bits());
+        Guard { leadership, instance: self.paxos.accepted().next() }
+    }
+
+    /// Only tests disable a rule, to show that their checkers notice.
+    fn passes(&self, cx: &Context, guard: Guard) -> bool {
+        let (next, rules) = (self.next_guard(), cx.options.order.rules);
+        guard == next
+            || !rules.hold(Rule::GuardRounds)
+            || !rules.hold(Rule::GuardPredecessors) && guard.instance == next.instance
+    }
+
+    /// Appends a proxy's next queued proposal to the replicated log, or requests its payload. A script round whose guard
+    /// fails is appended as aborted, so no replica ever has to judge it again (L2).
     pub(crate) fn order(&mut self, cx: &mut Context, header: &Arc<Header>) -> Result<Ordered, Fault> {
         let id = header.id;
-        if needs_payload(header) && !self.store_payload(id)? {
+        let header = match header.guard() {
+            Some(guard) if !self.passes(cx, guard) => Arc::new(header.aborted()),
+            _ => Arc::clone(header),
+        };
+        if header.has_payload() && !self.store_payload(id)? {
             if self.payloads.is_fetch_due(id, cx.now, true)
                 && let Some(from) = id.replica().filter(|from| *from != self.id)
             {
@@ -209,7 +228,7 @@ impl Ordering {
             }
             return Ok(Ordered::LacksPayload);
         }
-        if self.paxos.try_propose(Arc::clone(header)).is_err() {
+        if self.paxos.try_propose(header).is_err() {
             return Ok(Ordered::LogIsFull);
         }
         self.queue.proposed(id.proxy);
@@ -220,8 +239,4 @@ impl Ordering {
 /// Returns whether a cluster-wide proxy number is the [`OWN_PROXY`] of some replica.
 pub(crate) fn is_own_proxy(proxy: u32) -> bool {
     proxy as u16 == OWN_PROXY
-}
-
-fn needs_payload(header: &Header) -> bool {
-    matches!(header.content, Content::Commands { .. })
 }

@@ -169,12 +169,15 @@ pub enum ScriptMessage {
         calls: Vec<Bytes>,
         /// Their user.
         owner: Owner,
+        /// The submission whose calls must all have run before these, if it was unanswered when they were sent.
+        after: Option<u64>,
     },
     /// The response to `Run`.
     Ran {
         /// The submission.
         id: u64,
-        /// The outcomes of its first calls. The others had no effect. Empty if the sender no longer leads.
+        /// The outcomes of its first calls. The others had no effect. Empty if the sender no longer leads, or if the
+        /// submission that it follows has not run completely.
         outcomes: Vec<CallOutcome>,
     },
     /// The sender is about to stop, and wants no more calls in this session. Its own queued calls are declined.

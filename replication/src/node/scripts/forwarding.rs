@@ -7,11 +7,12 @@
 //! ```
 //!
 //! A submission is sent again only if the leader says that it had no effect. It is bound to one session and one ballot,
-//! and becomes uncertain only as either ends, so it cannot take effect after a later write of its client.
+//! and becomes uncertain only as either ends, so it cannot take effect after a later write of its client. One that
+//! follows another is returned to its client instead, which alone knows what must be sent before it.
 
 use super::links::{Links, Route};
 use super::{is_kill, overloaded, submission_size};
-use crate::batch::round::{CallOutcome, Interest, Owner, SubmissionReply};
+use crate::batch::round::{CallOutcome, Caller, Client, Owner, SubmissionReply};
 use crate::batch::{Refusal, WriteError};
 use crate::constants::sizes::{CALL_WINDOW_BYTES, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{DEPOSED_PART, LEADER_TIMEOUTS};
@@ -22,12 +23,15 @@ use crate::core::peers::message::ScriptMessage;
 use crate::paxos::Ballot;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::sync::{Weak, atomic};
 
 /// Consecutive calls of a client of this replica.
 struct LocalSubmission {
     owner: Owner,
     calls: Vec<Bytes>,
-    interest: Option<Interest>,
+    client: Option<Weak<Client>>,
+    /// The id of the submission that it follows.
+    after: Option<u64>,
     reply: SubmissionReply,
     /// The tick at which it was added.
     added: u64,
@@ -35,7 +39,7 @@ struct LocalSubmission {
 
 impl LocalSubmission {
     fn is_abandoned(&self) -> bool {
-        self.interest.as_ref().is_some_and(|interest| interest.strong_count() == 0)
+        self.client.as_ref().is_some_and(|client| client.strong_count() == 0)
     }
 }
 
@@ -72,18 +76,23 @@ impl Forwarding {
         ordering: &Ordering,
         owner: Owner,
         calls: Vec<Bytes>,
-        interest: Option<Interest>,
+        caller: Option<Caller>,
         reply: SubmissionReply,
     ) {
         self.bytes += submission_size(&calls);
-        let submission = LocalSubmission { owner, calls, interest, reply, added: cx.now };
+        self.last_id += 1;
+        let client = caller.as_ref().and_then(|caller| caller.client.upgrade());
+        // No submission has the id 0, so the calls of a client that has left are returned.
+        let previous = client.map_or(0, |client| client.last_submission.swap(self.last_id, atomic::Ordering::Relaxed));
+        let after = caller.as_ref().is_some_and(|caller| caller.follows_previous).then_some(previous);
+        let submission =
+            LocalSubmission { owner, calls, client: caller.map(|it| it.client), after, reply, added: cx.now };
         if let Some(refusal) = ordering.refusal(&cx.peers) {
             return self.fail(cx, submission, refusal.into());
         }
         if self.bytes > MAX_WAITING_BYTES && !is_kill(&submission.calls) {
             return self.fail(cx, submission, overloaded().into());
         }
-        self.last_id += 1;
         self.waiting.insert(self.last_id, submission);
         cx.wake();
     }
@@ -103,7 +112,8 @@ impl Forwarding {
             && let Some((id, submission)) = self.take_sendable()
         {
             let ballot = ordering.paxos.promise();
-            let run = ScriptMessage::Run { id, ballot, calls: submission.calls.clone(), owner: submission.owner };
+            let LocalSubmission { owner, after, .. } = submission;
+            let run = ScriptMessage::Run { id, ballot, calls: submission.calls.clone(), owner, after };
             links.send(cx, route, run);
             self.sent_bytes += submission_size(&submission.calls);
             self.sent.insert(id, Sent { submission, route, ballot, since: cx.now, is_withdrawn: false });
@@ -145,7 +155,7 @@ impl Forwarding {
         self.sent_bytes -= submission_size(&submission.calls);
         if outcomes.is_empty() && is_withdrawn {
             self.fail(cx, submission, abandoned());
-        } else if outcomes.is_empty() {
+        } else if outcomes.is_empty() && submission.after.is_none() {
             self.declined_by = Some(route);
             self.waiting.insert(id, submission);
         } else {

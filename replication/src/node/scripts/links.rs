@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The other end of a call.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Route {
     Own,
     Peer(ReplicaId, SessionNumber),

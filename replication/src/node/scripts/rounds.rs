@@ -1,17 +1,23 @@
 //! The leader's script rounds.
 //!
 //! ```text
-//!        calls wait              all is executed              finished, or the deadline
-//! Open --------------> Holding -------------------> Running ----------------------------> Open
-//!                                                               the batch is ordered first
+//!        calls wait              the log allows a draft              finished, or the deadline
+//! Open --------------> Holding --------------------------> Running ----------------------------> Open
+//!                                                                      the batch is ordered first
 //! ```
 //!
-//! No proposal is ordered while holding or running, so that the batch directly follows the state that the calls read.
-//! That only makes it likely: safety rests on the guards (L2). If they fail, the calls run again.
+//! No proposal is ordered while holding or running, so that the batch directly follows the log that the calls read.
+//! That only makes it likely: safety rests on the [`Guard`] (L2). If it fails, the calls run again.
 //!
-//! No call runs while a batch commits. So that a slow commit does not leave the script thread mostly idle, a round is
-//! extended to the duration of the last commit, for as long as no proposal waits.
+//! A round usually begins at once, on top of the batches [in flight](super::in_flight), so several rounds commit at the
+//! same time. It holds until they are all executed only after a call has needed one of their keys.
+//!
+//! The calls that a round leaves go back to their client, which learns of that only after the commit. So that a slow
+//! commit does not leave the script thread mostly idle, a round is extended to the duration of the last commit, for as
+//! long as no proposal waits.
 
+use super::completions::Completions;
+use super::in_flight::{PassedOn, UnexecutedBatches};
 use super::links::{Links, Route};
 use super::runaways::{Cause, Kill, Runaways, Suspect, is_busy, subject};
 use super::{is_kill, overloaded, submission_size};
@@ -30,12 +36,14 @@ use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
 use crate::core::peers::clocks::Timestamp;
 use crate::core::peers::message::{PeerMessage, ScriptMessage};
 use crate::node::requests::write_refusal;
-use crate::paxos::{Ballot, Leadership, Rule};
+use crate::paxos::{Ballot, Leadership};
 use crate::recovery::Recovery;
-use crate::types::header::Content;
+use crate::types::header::{Content, Guard};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use skink_engine::command::{Action, CommandError, Guard, Plan, Reply, ScriptId, Transaction};
+use skink_engine::command::{CommandError, Plan, Reply, ScriptId};
+use skink_engine::env::memory::MemoryBudget;
+use skink_engine::position::Instance;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +52,9 @@ use std::time::Duration;
 const MAX_EXTENSION: Duration = Duration::from_millis(100);
 /// With a short script timeout, it is one part in this many of that.
 const EXTENSION_PART: u32 = 10;
+/// No round begins while this many wait for their commit, or while those take this many bytes, as scaled to the memory.
+const MAX_PROPOSED: usize = 256;
+const MAX_PROPOSED_MEMORY: usize = 64 << 20;
 
 /// Consecutive calls of one client, as the leader has received them.
 pub(super) struct Submission {
@@ -52,6 +63,8 @@ pub(super) struct Submission {
     ballot: Ballot,
     owner: Owner,
     calls: Vec<Bytes>,
+    /// The id of the submission that it follows.
+    after: Option<u64>,
     /// The tick at which it arrived.
     since: u64,
     is_withdrawn: bool,
@@ -64,9 +77,10 @@ impl Submission {
         ballot: Ballot,
         owner: Owner,
         calls: Vec<Bytes>,
+        after: Option<u64>,
         since: u64,
     ) -> Submission {
-        Submission { origin, id, ballot, owner, calls, since, is_withdrawn: false }
+        Submission { origin, id, ballot, owner, calls, after, since, is_withdrawn: false }
     }
 
     fn answer(self, cx: &mut Context, links: &mut Links, outcomes: Vec<CallOutcome>) {
@@ -95,10 +109,10 @@ impl Submission {
 struct Running {
     handle: RoundHandle,
     submissions: Vec<Submission>,
-    ballot: Ballot,
-    /// The guard of the first transaction.
     guard: Guard,
-    /// The time for the header. Unlike the guard's, it may be behind the log's.
+    /// The instance of the first round whose changes its draft has.
+    first_drafted: Instance,
+    /// The time for the header. Unlike the draft's, it may be behind the log's.
     time: Timestamp,
     /// When it began, on the monotonic clock and in ticks.
     began: Duration,
@@ -121,9 +135,14 @@ enum State {
 
 /// A round whose batch is not executed yet.
 struct Proposed {
+    guard: Guard,
     submissions: Vec<Submission>,
     /// The first calls of those submissions.
     calls: Vec<Completed>,
+    /// The bytes that their replies and writes take.
+    memory: usize,
+    /// The kills that have ended it. They wait for its guard, because the call runs again if that fails.
+    kills: Vec<Kill>,
     outcome: Arc<Mutex<Option<BatchOutcome>>>,
     /// When it was proposed, on the monotonic clock.
     at: Duration,
@@ -146,7 +165,13 @@ pub(super) struct Rounds {
     queue: VecDeque<Submission>,
     queued_bytes: usize,
     state: State,
-    proposed: Option<Proposed>,
+    /// Oldest first.
+    proposed: VecDeque<Proposed>,
+    /// The changes of the last rounds, while no draft has them.
+    passed_on: Option<PassedOn>,
+    /// Whether the next call has needed a key of a batch in flight. Its round then waits for all of them.
+    has_conflict: bool,
+    completions: Completions,
     /// The time from the last round's proposal to its outcome.
     commit_time: Duration,
     /// The tick until which the last round and its commit may pause the request clocks; 0 if it is short.
@@ -212,12 +237,12 @@ impl Rounds {
     }
 
     pub(super) fn has_work(&self, core: &Core) -> bool {
-        match (&self.proposed, &self.state) {
-            (Some(proposed), _) => proposed.outcome.lock().is_some(),
-            (None, State::Holding { .. }) => is_drained(core),
-            (None, State::Running(running)) => running.handle.is_finished(),
-            (None, State::Open | State::Yielding { .. }) => false,
-        }
+        self.proposed.front().is_some_and(|proposed| proposed.outcome.lock().is_some())
+            || match &self.state {
+                State::Holding { .. } => self.base_of_next_round(core).is_some(),
+                State::Running(running) => running.handle.is_finished(),
+                State::Open | State::Yielding { .. } => false,
+            }
     }
 
     /// Accounts for a round's time. A long round makes this replica busy, until its batch is executed.
@@ -227,7 +252,7 @@ impl Rounds {
             if cx.now >= running.since + cx.options.ticks(threshold) {
                 self.busy_until = cx.now + cx.options.ticks(MAX_BUSY_TIME);
             }
-        } else if self.proposed.is_none() || !ordering.leads() {
+        } else if self.proposed.is_empty() || !ordering.leads() {
             return;
         }
         if cx.now < self.busy_until {
@@ -243,9 +268,8 @@ impl Rounds {
     }
 
     pub(super) fn advance(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links) {
-        let outcome = self.proposed.as_ref().and_then(|proposed| proposed.outcome.lock().take());
-        if let Some(outcome) = outcome
-            && let Some(proposed) = self.proposed.take()
+        while let Some(outcome) = self.proposed.front().and_then(|proposed| proposed.outcome.lock().take())
+            && let Some(proposed) = self.proposed.pop_front()
         {
             self.commit_time = core.cx.elapsed().saturating_sub(proposed.at);
             self.settle(&mut core.cx, links, proposed, outcome);
@@ -319,64 +343,88 @@ impl Rounds {
         }
     }
 
-    pub(super) fn begin(&mut self, core: &mut Core, recovery: &Recovery, links: &Links, may_hold: bool) {
-        let is_new_hold =
-            matches!(self.state, State::Open) && may_hold && !self.queue.is_empty() && can_run(core, recovery);
+    pub(super) fn begin(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links, may_hold: bool) {
+        let is_new_hold = matches!(self.state, State::Open)
+            && may_hold
+            && !self.queue.is_empty()
+            && self.has_capacity()
+            && can_run(core, recovery);
         if is_new_hold {
             self.state = State::Holding { since: core.cx.now };
         }
-        // An answer may trigger its client's next submission, which the next cycle can still take into this round.
-        let is_answer =
-            |output: &Output| matches!(output, Output::AnswerCalls(_, outcomes) if outcomes.iter().any(Result::is_ok));
-        if matches!(self.state, State::Holding { .. }) && is_drained(core) && !core.cx.outputs().iter().any(is_answer) {
-            self.state = match self.next_round(core, links) {
-                Some((round, running)) => {
-                    core.cx.emit(Output::RunRound(Box::new(round)));
-                    State::Running(running)
-                }
-                None => State::Open,
-            };
+        if matches!(self.state, State::Holding { .. })
+            && let Some(unexecuted) = self.base_of_next_round(core)
+        {
+            let submissions = self.take_submissions(core, links);
+            self.state = if submissions.is_empty() { State::Open } else { self.run(core, unexecuted, submissions) };
             // Proposals may have been held back in vain.
             core.cx.wake_if(!is_new_hold && !self.holds_proposals());
         }
     }
 
-    /// Takes waiting submissions into a round, which the caller must pass to the runtime.
-    fn next_round(&mut self, core: &Core, links: &Links) -> Option<(Round, Running)> {
-        // An earlier round's batch that has lost its instance must be ordered before any other of its proxy (O3).
-        let proxy = core.ordering.global_proxy(ROUND_PROXY);
-        if self.proposed.is_some() || core.ordering.batches.iter().any(|batch| batch.header.id.proxy == proxy) {
+    /// Returns whether the rounds that wait for their commit allow another.
+    fn has_capacity(&self) -> bool {
+        let memory: usize = self.proposed.iter().map(|proposed| proposed.memory).sum();
+        self.proposed.len() < MAX_PROPOSED && memory < MemoryBudget::of_process().scale(MAX_PROPOSED_MEMORY)
+    }
+
+    /// Returns the batches that a round would follow if it began now, or `None` if it must wait.
+    fn base_of_next_round(&self, core: &Core) -> Option<UnexecutedBatches> {
+        // The commit of a long round pauses the request clocks, which the next round would end.
+        let must_drain = self.has_conflict || self.is_round_long();
+        if must_drain && core.executed() < core.paxos().accepted() {
             return None;
         }
-        let mut submissions = Vec::new();
-        let mut skipped = Vec::new();
-        let mut calls = Vec::new();
-        while calls.len() < MAX_ROUND_CALLS
+        // The fate of earlier rounds must be known, or be tied to that of this one. One of their batches that has lost
+        // its instance must also be ordered before any other of its proxy (O3).
+        UnexecutedBatches::of(core).filter(|unexecuted| {
+            let last_batch = core.ordering.batches.last_of(core.ordering.global_proxy(ROUND_PROXY));
+            self.proposed.back().is_none_or(|last| unexecuted.has_round(last.guard))
+                && last_batch.is_none_or(|id| unexecuted.has_batch(id))
+        })
+    }
+
+    /// Takes the waiting submissions for the next round.
+    fn take_submissions(&mut self, core: &mut Core, links: &mut Links) -> Vec<Submission> {
+        let (mut taken, mut skipped, mut calls) = (Vec::<Submission>::new(), Vec::new(), 0);
+        while calls < MAX_ROUND_CALLS
             && let Some(submission) = self.pop()
         {
+            let origin = submission.origin;
+            let will_have_run = |id| {
+                self.completions.contains(origin, id) || taken.iter().rev().any(|it| (it.origin, it.id) == (origin, id))
+            };
             // Replies must not pile up behind a slow link.
-            if submission.is_current(&core.cx, &core.ordering) && !links.is_congested(submission.origin) {
-                calls.extend_from_slice(&submission.calls);
-                submissions.push(submission);
-            } else {
+            if !submission.is_current(&core.cx, &core.ordering) || links.is_congested(origin) {
                 skipped.push(submission);
+            } else if submission.after.is_none_or(will_have_run) {
+                calls += submission.calls.len();
+                taken.push(submission);
+            } else {
+                submission.decline(&mut core.cx, links);
             }
         }
         self.put_back(skipped);
+        taken
+    }
+
+    /// Passes a round to the runtime, and returns the next state.
+    fn run(&mut self, core: &mut Core, unexecuted: UnexecutedBatches, submissions: Vec<Submission>) -> State {
         let cx = &core.cx;
-        let ballot = submissions.first()?.ballot;
-        let time = cx.timestamp();
-        let now_ms = time.ms().max(core.execution.progress().time_ms);
-        let guard = Guard { revision: core.executed().next().revision(0), now_ms };
+        let (guard, time) = (core.ordering.next_guard(), cx.timestamp());
+        let now_ms = time.ms().max(core.execution.progress().time_ms).max(unexecuted.latest_time_ms());
+        let (in_flight, first_drafted) = unexecuted.into_in_flight(self.passed_on.take());
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
-        let (round, handle) = Round::new(&cx.engine, guard, max_len, calls);
+        let calls = submissions.iter().flat_map(|submission| &submission.calls).cloned().collect();
+        let (round, handle) = Round::new(&cx.engine, (guard.instance, now_ms), in_flight, max_len, calls);
         if !has_waiting_proposals(&core.ordering) {
             let max_extension = MAX_EXTENSION.min(cx.options.script_timeout / EXTENSION_PART);
             handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
         }
-        let began = cx.elapsed();
-        self.busy_until = 0;
-        Some((round, Running { handle, submissions, ballot, guard, time, began, since: cx.now }))
+        let running = Running { handle, submissions, guard, first_drafted, time, began: cx.elapsed(), since: cx.now };
+        (self.busy_until, self.has_conflict) = (0, false);
+        core.cx.emit(Output::RunRound(Box::new(round)));
+        State::Running(running)
     }
 
     /// Ends a round, proposes the writes of its complete calls, and returns the next state.
@@ -384,15 +432,19 @@ impl Rounds {
         let gate = recovery.proposal_gate(core);
         let Core { cx, ordering, .. } = core;
         let since = running.charged_since(cx);
-        let Running { handle, mut submissions, guard, time, .. } = running;
+        let Running { handle, mut submissions, guard, first_drafted, time, .. } = running;
         let mut results = handle.end();
-        self.review_calls(cx, &mut results, &submissions, since, is_overdue);
+        let kills = self.review_calls(cx, &mut results, &submissions, since, is_overdue);
 
         // The submissions in which no call has run wait for the next round.
         let begun = count_begun(&submissions, results.calls.len());
         self.put_back(submissions.split_off(begun));
+        // A call that goes back to its client is not in the next round, which therefore need not wait for it.
+        let are_complete =
+            submissions.iter().map(|submission| submission.calls.len()).sum::<usize>() == results.calls.len();
+        self.has_conflict = results.has_conflict && are_complete;
         if submissions.is_empty() {
-            return State::Yielding { until: cx.now + 1 };
+            return if self.has_conflict { State::Open } else { State::Yielding { until: cx.now + 1 } };
         }
 
         // Decide this first, or the round's own batch would count as a waiting proposal.
@@ -402,12 +454,22 @@ impl Rounds {
             next => next,
         };
 
-        let mut batch = round_batch(cx, ordering, guard, results.transactions, results.encoded);
+        let memory = replies_len(&results.calls)
+            + results.transactions.iter().map(Plan::memory).sum::<usize>()
+            + results.drafted.as_ref().map_or(0, |(drafted, _)| drafted.memory());
+        let mut batch = round_batch(ordering, results.transactions, results.encoded);
+        batch.content.set_guard(guard);
         batch.content.set_max_written(results.reservation.as_ref().map_or(0, Reservation::max_written));
-        let proposed = Proposed { submissions, calls: results.calls, outcome: Arc::default(), at: cx.elapsed() };
+        self.note_completions(&submissions, &results.calls);
+        let calls = results.calls;
+        let proposed = Proposed { guard, submissions, calls, memory, kills, outcome: Arc::default(), at: cx.elapsed() };
         let reply = proposed.batch_reply(results.reservation);
-        self.proposed = Some(proposed);
-        ordering.submit_at(cx, gate, ROUND_PROXY, batch, time, Some(reply));
+        self.proposed.push_back(proposed);
+        let id = ordering.submit_at(cx, gate, ROUND_PROXY, batch, time, Some(reply));
+        if let (Some(id), Some((drafted, changes))) = (id, results.drafted) {
+            ordering.batches.set_drafted(&id, drafted);
+            self.passed_on = Some(PassedOn { changes, first: first_drafted, last: guard });
+        }
 
         // The held writes carry the time of their arrival. Advance the log's time first, or a lock that one of them
         // takes could have expired before it is acknowledged.
@@ -418,8 +480,17 @@ impl Rounds {
         next
     }
 
+    /// Records the submissions whose calls are all among the first `calls` of a round.
+    fn note_completions(&mut self, submissions: &[Submission], mut calls: &[Completed]) {
+        for submission in submissions {
+            let Some(own) = calls.split_off(..submission.calls.len()) else { return };
+            self.completions.add(submission.origin, submission.id, replies_len(own));
+        }
+    }
+
     /// Decides on the call that was running when its round ended: it is aborted if the round is overdue or the call is
     /// a runaway, or else starts again in a later round. Then reports all aborted calls, and completes their errors.
+    /// Returns the kills that have ended a call.
     fn review_calls(
         &mut self,
         cx: &Context,
@@ -427,7 +498,7 @@ impl Rounds {
         submissions: &[Submission],
         since: u64,
         is_overdue: bool,
-    ) {
+    ) -> Vec<Kill> {
         let finished_calls = results.calls.len();
         let mut interruption = None;
         if let Stage::InCall(began) = results.stage {
@@ -440,24 +511,27 @@ impl Rounds {
         }
         report_aborts(results, finished_calls);
         let last_user = user_of_call(submissions, results.calls.len().saturating_sub(1));
-        self.runaways.review(cx, &mut results.calls, last_user, since, interruption);
+        self.runaways.review(cx, &mut results.calls, last_user, since, interruption)
     }
 
-    /// Answers the calls of a round, or queues them again if its guards have failed.
+    /// Answers the calls of a round, or queues them again if its guard has failed.
     fn settle(&mut self, cx: &mut Context, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
-        let has_applied = |reply: &Reply| {
-            matches!(reply, Reply::Transaction(_) | Reply::Written(_) | Reply::Failed(CommandError::ReplyLost))
-        };
+        let has_applied = |reply: &Reply| !reply.is_failure() || *reply == Reply::Failed(CommandError::ReplyLost);
+        let is_aborted = outcome.as_deref() == Ok(&[Reply::Aborted]);
         let error = match outcome {
-            Ok(replies) if replies.iter().all(|reply| *reply == Reply::Aborted) => {
-                self.runaways.settle_kills(cx, links, true);
-                return self.put_back(proposed.submissions);
-            }
-            Ok(replies) if replies.iter().all(has_applied) => None,
+            Ok(replies) if is_aborted || replies.iter().all(has_applied) => None,
             Ok(_) => Some(WriteError::Uncertain("L2: a script round applied only in part, which is a bug".into())),
             Err(error) => Some(error),
         };
-        self.runaways.settle_kills(cx, links, false);
+        if is_aborted || error.is_some() {
+            (self.passed_on, self.completions) = (None, Completions::default());
+        } else if let Some(passed_on) = self.passed_on.take_if(|it| it.last == proposed.guard) {
+            passed_on.changes.release(&cx.engine);
+        }
+        proposed.kills.into_iter().for_each(|kill| kill.settle(cx, links, is_aborted));
+        if is_aborted {
+            return self.put_back(proposed.submissions);
+        }
         let mut outcomes = proposed.calls.into_iter().map(|call| match &error {
             None => call.reply.map_err(WriteError::from),
             Some(error) if call.has_writes => Err(error.clone()),
@@ -495,9 +569,7 @@ impl Running {
 
     /// Returns whether the round's instance is still free. Stop signs and barriers are not held back.
     fn is_current(&self, core: &Core, recovery: &Recovery) -> bool {
-        can_run(core, recovery)
-            && core.paxos().promise() == self.ballot
-            && core.paxos().accepted().next() == self.guard.revision.instance()
+        can_run(core, recovery) && core.ordering.next_guard() == self.guard
     }
 }
 
@@ -542,26 +614,14 @@ fn report_aborts(results: &Results, finished_calls: usize) {
     }
 }
 
-/// Builds the batch of a round's transactions, which the script thread has already `encoded` if they are large.
-fn round_batch(
-    cx: &Context,
-    ordering: &mut Ordering,
-    guard: Guard,
-    mut transactions: Vec<Plan>,
-    encoded: Option<(Content, Bytes)>,
-) -> LocalBatch {
-    // Even without writes, only the log can confirm that the state was current, and fix the time (L3).
-    if transactions.is_empty() {
-        transactions.push(cx.engine.store().plan(Transaction::guarded(guard, Vec::new()).into()));
-    }
-    // Only tests disable the rule, to show that their checkers notice.
-    if !cx.options.order.rules.hold(Rule::GuardRounds) {
-        for plan in &mut transactions {
-            if let Action::Transaction(transaction) = &plan.command().action {
-                *plan = cx.engine.store().plan(Transaction { guard: None, ..transaction.clone() }.into());
-            }
-        }
-    }
+/// Returns the bytes of the replies of some calls.
+fn replies_len(calls: &[Completed]) -> usize {
+    calls.iter().flat_map(|call| &call.reply).map(Bytes::len).sum()
+}
+
+/// Builds the batch of a round's transactions, which the script thread has already `encoded` if they are large. Even a
+/// round without any needs one, because only the log can confirm that its state was current, and fix its time (L3).
+fn round_batch(ordering: &mut Ordering, transactions: Vec<Plan>, encoded: Option<(Content, Bytes)>) -> LocalBatch {
     match encoded {
         Some((content, payload)) => {
             let commands = transactions.into_iter().map(LocalCommand::ordered).collect();
@@ -582,11 +642,6 @@ fn can_run(core: &Core, recovery: &Recovery) -> bool {
 
 fn has_waiting_proposals(ordering: &Ordering) -> bool {
     ordering.queue().waiting() > 0
-}
-
-/// Returns whether the state reflects the whole log.
-fn is_drained(core: &Core) -> bool {
-    core.executed() == core.paxos().accepted() && core.execution.is_in_order()
 }
 
 /// Ticks are skipped while the process is paused, so a pause does not count against a script.

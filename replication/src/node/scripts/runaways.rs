@@ -49,6 +49,12 @@ pub(super) struct Kill {
 }
 
 impl Kill {
+    /// Answers a kill that has ended a round. If the round's calls run again, it is declined, and so sent again.
+    pub(super) fn settle(self, cx: &mut Context, links: &mut Links, runs_again: bool) {
+        let outcomes = if runs_again { Vec::new() } else { vec![Ok(KILLED.into())] };
+        links.send(cx, self.origin, ScriptMessage::Ran { id: self.id, outcomes });
+    }
+
     fn may_end(&self, suspect: Suspect) -> bool {
         self.owner.is_admin || self.owner.user == suspect.user
     }
@@ -65,8 +71,6 @@ struct Penalty {
 pub(super) struct Runaways {
     /// The kills that wait for the running round to become busy.
     waiting_kills: Vec<Kill>,
-    /// Those that have ended a round. They wait for its guard, because the call runs again if that fails.
-    proposed_kills: Vec<Kill>,
     /// Oldest first. There are few, because each has taken a busy round.
     penalties: Vec<Penalty>,
 }
@@ -101,7 +105,7 @@ impl Runaways {
     }
 
     /// Completes the errors of a round's aborted calls, and gives the last one, which `user` has sent, its penalty.
-    /// `interruption` is set if that call has not ended by itself.
+    /// `interruption` is set if that call has not ended by itself. Returns the kills that have ended it.
     pub(super) fn review(
         &mut self,
         cx: &Context,
@@ -109,7 +113,8 @@ impl Runaways {
         user: UserId,
         since: u64,
         interruption: Option<Cause>,
-    ) {
+    ) -> Vec<Kill> {
+        let mut kills = Vec::new();
         if let Some(Completed { reply: Err(Refusal::Rejected(text)), script, .. }) = calls.last_mut() {
             let cause = interruption.unwrap_or(Cause::OtherLimit);
             let suspect = Suspect { user, script: *script };
@@ -117,7 +122,7 @@ impl Runaways {
             let short_ms = SHORT_SCRIPT_TIMEOUT.as_millis();
             if cause == Cause::Kill {
                 *text = "Script killed by user with SCRIPT KILL... It had no effect".into();
-                self.proposed_kills.extend(self.waiting_kills.extract_if(.., |kill| kill.may_end(suspect)));
+                kills.extend(self.waiting_kills.extract_if(.., |kill| kill.may_end(suspect)));
             } else if let Cause::ShortTimeout { reason, until } = cause {
                 let seconds = cx.options.tick.mul_f64((until - cx.now) as f64).as_secs() + 1;
                 *text = format!(
@@ -142,6 +147,7 @@ impl Runaways {
                     Err(Refusal::ScriptAborted { script: Box::new(script), reason: text.as_str().into(), run_ms });
             }
         }
+        kills
     }
 
     /// Gives a script the short limit, and returns whether it had a longer one.
@@ -166,14 +172,6 @@ impl Runaways {
     pub(super) fn dismiss_kills(&mut self, cx: &mut Context, links: &mut Links) {
         for Kill { origin, id, .. } in self.waiting_kills.drain(..) {
             links.send(cx, origin, ScriptMessage::Ran { id, outcomes: vec![Ok(Bytes::new())] });
-        }
-    }
-
-    /// Answers the kills that have ended the last round. If its calls run again, they are declined, and so sent again.
-    pub(super) fn settle_kills(&mut self, cx: &mut Context, links: &mut Links, runs_again: bool) {
-        for Kill { origin, id, .. } in self.proposed_kills.drain(..) {
-            let outcomes = if runs_again { Vec::new() } else { vec![Ok(KILLED.into())] };
-            links.send(cx, origin, ScriptMessage::Ran { id, outcomes });
         }
     }
 }

@@ -125,7 +125,7 @@ fn headers_behind_slow_checkpoints_fit_one_wal_file() {
         }
         let node = cluster.node(leader);
         let bytes =
-            node.core.ordering.paxos.ids_after(node.core.cx.engine.checkpoints().last_checkpoint()).len() * 200 * 4;
+            node.core.ordering.paxos.headers_after(node.core.cx.engine.checkpoints().last_checkpoint()).len() * 200 * 4;
         assert!(bytes <= file_len / 4 * 3, "{bytes} bytes of digests are behind the checkpoint");
         cluster.speed_up();
     }

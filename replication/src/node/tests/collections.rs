@@ -45,7 +45,7 @@ fn get(key: &'static str) -> Command {
 }
 
 fn transaction(commands: Vec<Command>) -> Command {
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None }.into()
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing: true }.into()
 }
 
 fn call(cluster: &mut Cluster, number: u8, command: Command) -> Reply {

@@ -23,8 +23,14 @@ fn questions(is_link_busy: bool) -> usize {
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
     let proxy = leader % 3 + 1;
-    let content =
-        Content::Commands { payload_len: 1, payload_crc: 0, max_written: 0, work: 0, digests: Digests::Everything };
+    let content = Content::Commands {
+        guard: None,
+        payload_len: 1,
+        payload_crc: 0,
+        max_written: 0,
+        work: 0,
+        digests: Digests::Everything,
+    };
     let batch = BatchId { proxy: u32::from(proxy) << 16 | 9, incarnation: 1, sequence: 1 };
     cluster
         .node(leader)

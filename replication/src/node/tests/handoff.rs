@@ -61,7 +61,7 @@ fn handoff_replaces_replay() {
 
 /// Returns the number of headers that the Paxos log holds in memory or has held since the last checkpoint.
 fn headers(cluster: &mut Cluster, number: u8) -> usize {
-    cluster.node(number).core.ordering.paxos.ids_after(Instance::ZERO).len()
+    cluster.node(number).core.ordering.paxos.headers_after(Instance::ZERO).len()
 }
 
 #[test]

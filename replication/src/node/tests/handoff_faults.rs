@@ -179,13 +179,7 @@ fn hot_key_commands_execute_once_across_donor_failover() {
     let increment = |key: String| Command::from(StringCommand::Increment { key: key.into(), by: 1 });
     let both = |number: usize| {
         let commands = vec![increment("all".into()), increment(format!("busy-count/{number}"))];
-        Command::from(Transaction {
-            preconditions: Vec::new(),
-            commands,
-            all_or_nothing: false,
-            guard: None,
-            drafted: None,
-        })
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: false })
     };
     let is_read = |told: &[(ReadyReads, bool)]| told.iter().any(|(passes, _)| *passes != ReadyReads::Some(Vec::new()));
     let touches = cluster.touches("all");

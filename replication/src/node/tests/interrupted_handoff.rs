@@ -41,7 +41,7 @@ fn decoded(cluster: &mut Cluster) -> u64 {
 }
 
 fn headers(cluster: &mut Cluster) -> usize {
-    cluster.node(3).core.ordering.paxos.ids_after(Instance::ZERO).len()
+    cluster.node(3).core.ordering.paxos.headers_after(Instance::ZERO).len()
 }
 
 fn await_donor(cluster: &mut Cluster) {

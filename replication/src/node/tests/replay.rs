@@ -221,7 +221,8 @@ fn few_large_batches_count_as_backlog() {
     let delivered = (1..=10).map(|sequence| {
         instance = instance.next();
         let digests = Digests::Keys(KeyDigests::default());
-        let content = Content::Commands { payload_len: 32 << 20, payload_crc: 0, max_written: 0, work: 0, digests };
+        let content =
+            Content::Commands { guard: None, payload_len: 32 << 20, payload_crc: 0, max_written: 0, work: 0, digests };
         let header = Header { id: BatchId { proxy: 9, incarnation: 1, sequence }, time_ms: 0, content }.into();
         Delivered {
             instance,

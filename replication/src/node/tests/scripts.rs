@@ -1,11 +1,12 @@
 //! Script rounds. Each call increments the key that it names, and its reply is the new value.
 
+mod in_flight;
 mod runaways;
 
 use super::cluster::{Answer, Cluster, id};
 use super::cycle::at_rest;
 use super::handoff::{busy, missed, report, slow};
-use crate::batch::round::{CallOutcome, Ending, Owner, Round};
+use crate::batch::round::{CallOutcome, Caller, Client, Ending, Owner, Round};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::constants::sizes::MAX_SUBMISSION_CALLS;
 use crate::node::message::{PeerMessage, ScriptMessage};
@@ -14,7 +15,7 @@ use crate::paxos::{Ballot, MembershipChange};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use skink_engine::command::{Command, Expiry, Put, PutMode, Reply, StringCommand};
-use skink_engine::engine::Draft;
+use skink_engine::engine::{Draft, DraftError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,7 +29,11 @@ fn increment(key: &[u8]) -> Command {
 /// Runs a call. Its reply is padded with as many spaces as it has itself.
 fn interpret(call: &Bytes, draft: &mut Draft) -> Ending {
     let key = call.trim_ascii();
-    let Ok(Reply::Integer(value)) = draft.evaluate(&increment(key)) else { panic!("not a counter") };
+    let value = match draft.evaluate(&increment(key)) {
+        Ok(Reply::Integer(value)) => value,
+        Err(DraftError::Conflict) => return Ending::Discard("no client may see this".into()),
+        other => panic!("not a counter: {other:?}"),
+    };
     Ending::Commit((value.to_string() + &" ".repeat(call.len() - key.len())).into())
 }
 
@@ -214,12 +219,12 @@ fn lock_that_has_waited_for_a_long_round_gets_its_whole_lifetime() {
 fn calls_of_clients_that_leave_during_a_long_round_do_not_run() {
     let (mut cluster, leader, _) = impatient();
     let (_, round) = begin(&mut cluster, leader, &["n"]);
-    let client: Arc<dyn Send + Sync> = Arc::new(());
+    let client = Arc::new(Client::default());
     for at in 1..=3 {
         cluster.node(at).submit_calls(
             Owner::default(),
             vec!["n".into()],
-            Some(Arc::downgrade(&client)),
+            Some(Caller { client: Arc::downgrade(&client), follows_previous: false }),
             Box::new(drop),
         );
     }
@@ -580,10 +585,10 @@ fn delays_under_load(cluster: &mut Cluster, leader: u8, clients: usize) -> (usiz
 }
 
 #[test]
-fn rounds_under_load_add_at_most_one_round_trip() {
+fn calls_and_writes_under_load_take_one_round_trip() {
     let (mut cluster, leader, _) = three();
     let (call, write) = delays_under_load(&mut cluster, leader, 100);
-    assert!(call <= 5 && write <= 4, "{call} and {write} message delays");
+    assert!(call <= 3 && write <= 3, "{call} and {write} message delays");
 }
 
 #[test]
@@ -613,6 +618,7 @@ fn invalid_script_messages_have_no_effect() {
         ballot,
         calls: vec!["n".into(); count],
         owner: Owner::default(),
+        after: None,
     };
     let ran = |id, count| ScriptMessage::Ran { id, outcomes: vec![Ok("9".into()); count] };
     for (from, to, message) in [

@@ -65,13 +65,7 @@ fn executes_each_once(reads_ahead: bool) {
         let last = group + 1 + round % 9;
         let commands = if round % 50 == 49 { (group..group + 10).collect() } else { vec![last] };
         let commands = commands.into_iter().map(|key| append(key, "x")).collect();
-        Command::from(Transaction {
-            preconditions: Vec::new(),
-            commands,
-            all_or_nothing: true,
-            guard: None,
-            drafted: None,
-        })
+        Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
     };
     let answers: Vec<_> = (0..400).map(|number| cluster.execute(1, old(number))).collect();
     cluster.until("all are answered", |_| answers.iter().all(|answer| answer.lock().is_some()));

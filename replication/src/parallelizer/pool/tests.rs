@@ -96,13 +96,7 @@ fn command(random: &mut StdRng) -> LocalCommand {
         0 => Command::from(DatabaseCommand::FlushAll),
         1..10 => {
             let commands = (0..random.random_range(0..10)).map(|_| single_command(random)).collect();
-            Command::from(Transaction {
-                preconditions: Vec::new(),
-                commands,
-                all_or_nothing: true,
-                guard: None,
-                drafted: None,
-            })
+            Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
         }
         _ => single_command(random),
     };
@@ -326,13 +320,7 @@ fn faster_slices_get_more_commands() {
 #[test]
 fn unawaited_long_replies_are_dropped() {
     let commands = (0..100).map(put).collect();
-    let long = ordered([Command::from(Transaction {
-        preconditions: Vec::new(),
-        commands,
-        all_or_nothing: true,
-        guard: None,
-        drafted: None,
-    })]);
+    let long = ordered([Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })]);
     // Execute on workers, and then inline.
     for workers in [2, 1] {
         let mut bench = start(workers, Kind::Table, 0);

@@ -12,8 +12,14 @@ fn truncated_entries_are_retained_until_truncation_is_durable() {
     let mut state = LogState::new(DurableState::empty(configuration), Rules::default());
     let accept = |state: &mut LogState, sequence| {
         let (id, position) = (BatchId { proxy: 1, incarnation: 1, sequence }, LogPosition::new(sequence));
-        let content =
-            Content::Commands { payload_len: 1, payload_crc: 0, max_written: 0, work: 0, digests: Digests::Everything };
+        let content = Content::Commands {
+            guard: None,
+            payload_len: 1,
+            payload_crc: 0,
+            max_written: 0,
+            work: 0,
+            digests: Digests::Everything,
+        };
         state.add_payload(id, position);
         state.append(vec![Entry::Header(Header { id, time_ms: 0, content }.into())]);
         (state.close_cycle().unwrap().0, Some(position))
@@ -47,8 +53,14 @@ fn max_encoded_len_is_tight_upper_bound() {
     state.add_payload(id, LogPosition::ZERO);
     for keys in [1 << 20, 0, 50] {
         let digests = Digests::Keys(KeyDigests::new((0..keys).map(|digest| (digest, Access::Write))));
-        let content =
-            Content::Commands { payload_len: u32::MAX, payload_crc: u32::MAX, max_written: 0, work: 0, digests };
+        let content = Content::Commands {
+            guard: None,
+            payload_len: u32::MAX,
+            payload_crc: u32::MAX,
+            max_written: 0,
+            work: 0,
+            digests,
+        };
         state.append(vec![Entry::Header(Header { id, time_ms: u64::MAX, content }.into())]);
     }
     for from in 0..=3 {

@@ -50,7 +50,7 @@ pub(super) const LARGE: u64 = 1 << 20;
 pub(super) fn header(sequence: u64) -> Arc<Header> {
     let keys = if sequence >= LARGE { 40_000 } else { 0 };
     let digests = Digests::Keys(KeyDigests::new((0..keys).map(|digest| (digest, Access::Write))));
-    let content = Content::Commands { payload_len: 100, payload_crc: 7, max_written: 0, work: 0, digests };
+    let content = Content::Commands { guard: None, payload_len: 100, payload_crc: 7, max_written: 0, work: 0, digests };
     Arc::new(Header { id: batch(sequence), time_ms: 5, content })
 }
 

@@ -21,8 +21,14 @@ fn all_entries() -> Vec<Entry> {
         let id = BatchId { proxy: 65_537, incarnation: 300, sequence };
         Entry::Header(Arc::new(Header { id, time_ms: 1_700_000_000_000, content }))
     };
-    let commands =
-        |digests| Content::Commands { payload_len: 300, payload_crc: u32::MAX, max_written: 0, work: 0, digests };
+    let commands = |digests| Content::Commands {
+        guard: None,
+        payload_len: 300,
+        payload_crc: u32::MAX,
+        max_written: 0,
+        work: 0,
+        digests,
+    };
     let keys = KeyDigests::new([(7, Access::Read), (u32::MAX, Access::Write)]);
     vec![
         header(1, commands(Digests::Keys(keys))),
@@ -148,8 +154,14 @@ fn frames_match_golden_bytes_and_other_versions_are_refused() {
     let full = OrderingFrame { suffix, payloads, ..frame() };
     let last = OrderingFrame { stop_sign: Some(stop_sign), suffix: None, payloads: Vec::new(), ..frame() };
     let keys = KeyDigests::new([(7, AccessKind::Read), (8, AccessKind::Write), (9, AccessKind::Overwrite)]);
-    let content =
-        Content::Commands { payload_len: 300, payload_crc: 1, max_written: 0, work: 0, digests: Digests::Keys(keys) };
+    let content = Content::Commands {
+        guard: None,
+        payload_len: 300,
+        payload_crc: 1,
+        max_written: 0,
+        work: 0,
+        digests: Digests::Keys(keys),
+    };
     let entries = vec![Entry::Header(Arc::new(Header { id: batch(3), time_ms: 1, content }))];
     let overwriting = OrderingFrame { suffix: Some(Suffix { after: at(3), entries }), ..frame() };
     let encoded = [full, last, overwriting].map(|frame| {

@@ -194,6 +194,7 @@ fn large_payload_requests_are_limited() {
     let mut cluster = cluster(Options::default());
     for sequence in 1..=10 {
         let content = Content::Commands {
+            guard: None,
             payload_len: 8 << 20,
             payload_crc: 0,
             max_written: 0,

@@ -84,7 +84,7 @@ impl LogEntry {
                 (Digests::Everything, _) | (_, LocalReads::Everything) => AccessSet::Everything,
                 (Digests::Keys(_), _) => AccessSet::Keys(Box::default()),
             },
-            Content::Commands { .. } | Content::CheckpointMarker => return nothing(AccessSet::Nothing, time_ms),
+            _ => return nothing(AccessSet::Nothing, time_ms),
         };
         let keys = if let LocalReads::Keys(keys) = local { Some(keys) } else { None };
         let only_overwrites = keys.is_none() && keys_of(header).is_some_and(|keys| keys.overwritten() == keys.len());

@@ -67,7 +67,8 @@ impl Planning {
     }
 
     pub(crate) fn batch(&mut self, digests: Digests) {
-        let content = Content::Commands { payload_len: 0, payload_crc: 0, max_written: 0, work: 0, digests };
+        let content =
+            Content::Commands { guard: None, payload_len: 0, payload_crc: 0, max_written: 0, work: 0, digests };
         let next = self.last + 1;
         self.enter(&header(next, next, content), LocalReads::None);
     }
@@ -170,8 +171,14 @@ fn all_key_batches_and_stop_signs_are_barriers() {
 #[test]
 fn skipped_batches_access_no_keys() {
     let mut planning = Planning::default();
-    let commands =
-        |digest| Content::Commands { payload_len: 0, payload_crc: 0, max_written: 0, work: 0, digests: key(digest) };
+    let commands = |digest| Content::Commands {
+        guard: None,
+        payload_len: 0,
+        payload_crc: 0,
+        max_written: 0,
+        work: 0,
+        digests: key(digest),
+    };
     planning.enter(&header(1, 1, commands(1)), LocalReads::None);
     planning.enter(&header(2, 1, commands(2)), LocalReads::None);
     planning.enter(&header(3, 3, commands(3)), LocalReads::None);
@@ -181,8 +188,14 @@ fn skipped_batches_access_no_keys() {
 #[test]
 fn local_reads_count_as_accesses() {
     let mut planning = Planning::default();
-    let commands =
-        |digest| Content::Commands { payload_len: 0, payload_crc: 0, max_written: 0, work: 0, digests: key(digest) };
+    let commands = |digest| Content::Commands {
+        guard: None,
+        payload_len: 0,
+        payload_crc: 0,
+        max_written: 0,
+        work: 0,
+        digests: key(digest),
+    };
     planning.batch(key(7));
     planning.enter(&header(2, 2, commands(1)), LocalReads::Keys([1, 7].into()));
     assert_eq!((planning.chain(7, 2), planning.chain(1, 2)), (vec![2, 1], vec![2]));
@@ -223,8 +236,14 @@ fn executed_entries_are_evicted_before_table_grows() {
     dependency_log.begin(&Progress { instance: at(0), time_ms: 0, ids: IdWindow::default() }, at(0));
     for number in 1..=10_000_u64 {
         let digests: Vec<u32> = (0..50).map(|key| number as u32 * 50 + key).collect();
-        let content =
-            Content::Commands { payload_len: 0, payload_crc: 0, max_written: 0, work: 0, digests: keys(&digests) };
+        let content = Content::Commands {
+            guard: None,
+            payload_len: 0,
+            payload_crc: 0,
+            max_written: 0,
+            work: 0,
+            digests: keys(&digests),
+        };
         dependency_log.enter(&header(number, number, content), LocalReads::None);
         assert!(dependency_log.index(50, at(number.saturating_sub(10))));
         dependency_log.release(at(number.saturating_sub(10)));

@@ -147,6 +147,11 @@ impl KeyDigests {
         self.search(digest, &self.runs()[1..])
     }
 
+    /// Returns whether the batch writes a key.
+    pub(super) fn is_written(&self, digest: u32) -> bool {
+        self.search(digest, &self.runs()[..2]).is_some()
+    }
+
     fn search(&self, digest: u32, runs: &[Range<usize>]) -> Option<usize> {
         runs.iter().filter(|run| !run.is_empty()).find_map(|run| {
             let digests = &self.encoded.digests()[run.clone()];

@@ -39,7 +39,7 @@ pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
         };
         commands.push(Command::new(command.database, action));
     }
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }.into()
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false }.into()
 }
 
 /// For an `XREADGROUP`, returns the read-only command that counts the consumers that it would create.

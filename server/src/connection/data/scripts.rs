@@ -1,8 +1,8 @@
 //! A connection's script calls.
 //!
 //! Calls reach the log on another path than commands do, so either kind waits until the other is answered. Consecutive
-//! calls travel as a submission, of which one is in flight at a time. Many libraries multiplex all requests over one
-//! connection, so a cheap command behind an unanswered script becomes a call too, instead of costing its own commit.
+//! calls travel as a submission. Many libraries multiplex all requests over one connection, so a cheap command behind
+//! an unanswered script becomes a call too, instead of costing its own commit.
 
 pub(crate) mod aborts;
 mod submissions;
@@ -12,28 +12,26 @@ use crate::connection::session::auth::Auth;
 use crate::context::ServerContext;
 use crate::proxy::stall::StallErrors;
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
-use crate::script::call::{self, Answer, Body, Call, Step};
+use crate::script::call::{self, Body, Call, Step};
 use aborts::Submitter;
 use bytes::BytesMut;
-use parking_lot::Mutex;
 use skink_engine::command::{Footprint, Plan, Precondition};
 use skink_engine::env::memory::{self, Purpose};
 use skink_replication::batch::WriteError;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use submissions::{SentSubmission, SubmissionAnswer, UnansweredCalls};
-
-type InFlight = Pin<Box<dyn Future<Output = Result<SubmissionAnswer, WriteError>>>>;
+use std::task::{Context, Poll, ready};
+use submissions::{Outcomes, UnansweredCalls};
 
 /// The unanswered calls.
 #[derive(Default)]
 pub(crate) struct ScriptCalls {
-    backlog: Arc<Mutex<UnansweredCalls>>,
+    unanswered: UnansweredCalls,
     /// The number of calls at the end that are plain commands.
     trailing_commands: usize,
-    in_flight: Option<InFlight>,
+    /// Ends when the broker has routed the messages that delay the next submission.
+    routed: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 /// Returns the call for an `EXEC`, given the step or else the reply of each of its requests.
@@ -86,51 +84,51 @@ impl ScriptCalls {
         }
         pipeline.add_script_call(encoded.len(), access);
         self.trailing_commands = if is_command { self.trailing_commands + 1 } else { 0 };
-        self.backlog.lock().calls.push_back(encoded);
+        self.unanswered.push(encoded);
     }
 
-    /// Sends the next submission if none is in flight. Returns the outcomes of the oldest calls once they arrive.
+    /// Sends the calls that can be sent. Returns the outcomes of the oldest calls once they arrive.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         server: &Arc<ServerContext>,
         pipeline: &Pipeline,
         auth: &Auth,
-    ) -> Poll<Vec<Result<Answer, WriteError>>> {
-        let has_capacity = pipeline.output().has_capacity();
-        if self.in_flight.is_none() && has_capacity {
-            self.in_flight = Some(self.send_submission(Arc::clone(server), Submitter::of(auth)));
-        }
-        let Some(Poll::Ready(answer)) = self.in_flight.as_mut().map(|submission| submission.as_mut().poll(cx)) else {
-            self.backlog.lock().has_capacity = has_capacity;
-            return Poll::Pending;
+    ) -> Poll<Outcomes> {
+        let error = loop {
+            if pipeline.output().has_capacity()
+                && let Err(error) = self.send(cx, server, auth)
+            {
+                break error;
+            }
+            match ready!(self.unanswered.poll_answer(cx)) {
+                Ok(outcomes) if outcomes.is_empty() => {}
+                Ok(outcomes) => return Poll::Ready(outcomes),
+                Err(error) => break error,
+            }
         };
-        self.in_flight = None;
-        match answer {
-            Ok(SubmissionAnswer { outcomes, next }) => {
-                if let Some(next) = next {
-                    self.in_flight = Some(Box::pin(next.answer(Arc::clone(server))));
-                }
-                Poll::Ready(outcomes)
-            }
-            Err(error) => {
-                self.backlog = Arc::default();
-                Poll::Ready((0..pipeline.script_calls()).map(|_| Err(error.clone())).collect())
-            }
-        }
+        self.unanswered = UnansweredCalls::default();
+        Poll::Ready((0..pipeline.script_calls()).map(|_| Err(error.clone())).collect())
     }
 
-    fn send_submission(&self, server: Arc<ServerContext>, caller: Submitter) -> InFlight {
-        let backlog = Arc::clone(&self.backlog);
-        Box::pin(async move {
+    /// Sends submissions until one must wait. An error applies to all calls, none of which is then in flight.
+    fn send(&mut self, cx: &mut Context<'_>, server: &Arc<ServerContext>, auth: &Auth) -> Result<(), WriteError> {
+        while self.unanswered.can_send() {
             // Any script may publish.
-            if server.broker.is_busy() {
-                server.broker.routed().await;
+            if self.routed.is_none() && server.broker.is_busy() {
+                let server = Arc::clone(server);
+                self.routed = Some(Box::pin(async move { server.broker.routed().await }));
             }
-            if let Some(duration) = server.replica.keeps_clients_waiting() {
-                return Err(StallErrors::of(duration).refused.into());
+            if self.routed.as_mut().is_some_and(|routed| routed.as_mut().poll(cx).is_pending()) {
+                break;
             }
-            SentSubmission::send(&server, &backlog, caller).answer(server).await
-        })
+            self.routed = None;
+            match server.replica.keeps_clients_waiting() {
+                Some(_) if self.unanswered.has_any_in_flight() => break,
+                Some(duration) => return Err(StallErrors::of(duration).refused.into()),
+                None => self.unanswered.send(server, Submitter::of(auth)),
+            }
+        }
+        Ok(())
     }
 }

@@ -240,13 +240,7 @@ pub(crate) fn read_while_absent(
     let (context, mailbox) = (Rc::clone(context), Rc::clone(mailbox));
     let guarded = Command::from(match plan.command().action.clone() {
         Action::Transaction(transaction) => Transaction { preconditions, ..transaction },
-        _ => Transaction {
-            preconditions,
-            commands: vec![plan.command().clone()],
-            all_or_nothing: false,
-            guard: None,
-            drafted: None,
-        },
+        _ => Transaction { preconditions, commands: vec![plan.command().clone()], all_or_nothing: false },
     });
     let guarded = context.plan(guarded);
     Box::pin(async move {

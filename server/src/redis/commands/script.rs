@@ -11,7 +11,7 @@ use crate::redis::{Request, ServerQuery};
 use crate::resp::Frame;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use skink_engine::command::Access;
+use skink_engine::command::{Access, shared_list};
 use skink_engine::key::Space;
 
 /// A request about scripts, which the leader answers. Its encoding is part of the peer protocol.
@@ -22,8 +22,10 @@ pub enum ScriptRequest {
         /// The script.
         script: ScriptName,
         /// `KEYS`. The script may also use other keys.
+        #[serde(deserialize_with = "shared_list")]
         keys: Vec<Bytes>,
         /// `ARGV`.
+        #[serde(deserialize_with = "shared_list")]
         arguments: Vec<Bytes>,
         /// Whether the script may write.
         access: Access,

@@ -7,7 +7,7 @@ use crate::redis::table::Release::{self, V0_2};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row};
 use crate::redis::{ConnectionRequest, Shape};
 use crate::resp::Frame;
-use skink_engine::command::{Plan, Precondition, Transaction};
+use skink_engine::command::{Plan, Precondition};
 
 const FLAGS: Flags = Flags::FAST.and(Flags::LOADING);
 
@@ -48,6 +48,5 @@ pub fn transaction(entries: Vec<Result<Plan, Frame>>, preconditions: Vec<Precond
     for entry in entries {
         shapes.push(entry.map(|plan| plans.push(plan)).map_or_else(Shape::Answer, |()| Shape::Plain));
     }
-    let make = |commands| Transaction { preconditions, commands, all_or_nothing: false, guard: None, drafted: None };
-    (Plan::of_transaction(plans, seed, make), Shape::Transaction(shapes))
+    (Plan::of_transaction(plans, preconditions, seed), Shape::Transaction(shapes))
 }

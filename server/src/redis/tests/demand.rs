@@ -78,8 +78,7 @@ fn estimate_covers_the_written_bytes() {
         let mut commands: Vec<Command> = line.split(';').map(command).collect();
         let write = match commands.len() {
             1 => commands.remove(0),
-            _ => Transaction { preconditions: Vec::new(), commands, all_or_nothing: true, guard: None, drafted: None }
-                .into(),
+            _ => Transaction { preconditions: Vec::new(), commands, all_or_nothing: true }.into(),
         };
         let (store, plan) = (engine.store(), engine.store().plan(write));
         let look_up = |key: Key<'_>| (store.size_of(key), Growth::default());

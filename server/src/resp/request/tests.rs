@@ -99,12 +99,12 @@ fn arguments_are_not_copied() {
 }
 
 #[test]
-fn declared_length_allocates_no_memory() {
+fn declared_length_allocates_little_memory() {
     let limits = RequestLimits::new(512 << 20, 1 << 40);
     let mut decoder = RequestDecoder::new(limits);
     let mut buffer = BytesMut::from(&b"*1048576\r\n$536870912\r\nab"[..]);
     assert_eq!(decoder.decode(&mut buffer), Ok(None));
-    assert_eq!((decoder.arguments.capacity(), decoder.room(&buffer, 100)), (0, 100));
+    assert_eq!((decoder.arguments.capacity(), decoder.room(&buffer, 100)), (super::MAX_RESERVED_ARGUMENTS, 100));
     buffer.resize(1000, 0);
     assert_eq!(decoder.room(&buffer, 100), 1000);
 }

@@ -225,9 +225,7 @@ fn semicolons_and_comments_separate() {
 fn begin_to_commit_is_one_command() {
     let script = |text: &str| parse_script(text.as_bytes(), Limits::default()).unwrap();
     let grouped = script("COUNT; BEGIN; READ 'k'; INCREMENT 'k'; COMMIT; BEGIN; COMMIT; CHECKPOINT");
-    let transaction = |commands| {
-        Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: true, guard: None, drafted: None })
-    };
+    let transaction = |commands| Command::from(Transaction { preconditions: vec![], commands, all_or_nothing: true });
     let commands = vec![
         Command::from(StringCommand::Read { key: key("k") }),
         Command::from(StringCommand::Increment { key: key("k"), by: 1 }),

@@ -2,7 +2,8 @@
 //! once if it is acknowledged, never if it is refused, and otherwise at most once.
 //!
 //! A call with writes is found in the log by its tag, whatever its guard says. Any other is checked at the revision of
-//! its draft. Either position must follow everything that was decided when the call was submitted.
+//! its draft. Either position must follow everything that was decided when the call was submitted, and the calls that
+//! its client has sent before it.
 
 use crate::disk_log::Slot;
 use crate::reference::Reference;
@@ -23,12 +24,16 @@ pub enum Fate {
     /// The client has the reply of this run.
     Acknowledged(usize),
     Refused,
+    /// It has no outcome, because it has not run. Its client would send it again.
+    Returned,
 }
 
 #[derive(Debug)]
 pub struct Call {
     /// The last decided instance when it was submitted.
     pub after: Instance,
+    /// The previous call of its client, if that was unanswered.
+    pub follows: Option<usize>,
     pub fate: Fate,
 }
 
@@ -77,7 +82,7 @@ impl Calls {
         let is_read =
             |&(number, run): &(usize, &Run)| !run.has_writes && self.calls[run.call].fate == Fate::Acknowledged(number);
         let mut reads: Vec<_> = self.runs.iter().enumerate().filter(is_read).collect();
-        reads.sort_by_key(|(_, run)| std::cmp::Reverse(run.revision));
+        reads.sort_by_key(|(number, run)| std::cmp::Reverse((run.revision, *number)));
         let (mut state, mut placed) =
             (State { model: reference.initial_model(), scripts: BTreeSet::new() }, BTreeMap::new());
         let instances = (1..=reference.last().get()).filter_map(Instance::new);
@@ -104,7 +109,7 @@ impl Calls {
             }
         }
         self.calls.iter().enumerate().try_for_each(|(number, call)| match (call.fate, placed.get(&number)) {
-            (Fate::Open, _) | (Fate::Refused, None) => Ok(()),
+            (Fate::Open, _) | (Fate::Refused | Fate::Returned, None) => Ok(()),
             (Fate::Acknowledged(told), Some(run)) if told == *run => Ok(()),
             (fate, run) => Err(format!("SCRIPTS: call {number} is {fate:?}, but the log has its run {run:?}")),
         })
@@ -125,6 +130,12 @@ impl Calls {
         }
         if context.revision.instance() <= self.calls[*call].after {
             return wrong("precedes the call");
+        }
+        if let Some(previous) = self.calls[*call].follows
+            && matches!(self.calls[previous].fate, Fate::Returned | Fate::Acknowledged(_))
+            && !placed.contains_key(&previous)
+        {
+            return wrong(&format!("overtakes call {previous}"));
         }
         for observation in seen {
             match observation {

@@ -5,8 +5,8 @@
 //! everything that can fail. Dropping the loan in any other way restores the tree (E3).
 
 use super::{Edit, Summary, Tree};
-use crate::command::evaluation::Effect;
 use crate::command::evaluation::view::Stored;
+use crate::command::evaluation::{Effect, Outcome};
 use crate::error::Fault;
 use crate::key::Key;
 use crate::position::Revision;
@@ -90,6 +90,17 @@ impl<'t> Loan<'t> {
                 LoanState::Changed { has_grown }
             }
             Edit::Saved { .. } | Edit::Changed => LoanState::Unfit,
+        }
+    }
+
+    /// Returns whether the outcome of the command can take effect while the tree stays with its lender.
+    #[inline]
+    pub(crate) fn can_commit(&self, outcome: &Outcome) -> bool {
+        let mut on_head = outcome.effects.iter().filter(|it| it.key().is_some_and(|key| key.as_key() == self.key));
+        match self.state() {
+            LoanState::Unchanged => on_head.all(|effect| self.expiry_set_by(effect).is_some()),
+            LoanState::Changed { .. } => on_head.next().is_none() && !outcome.reply.is_failure(),
+            LoanState::Unfit => false,
         }
     }
 

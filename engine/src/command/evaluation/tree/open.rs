@@ -2,7 +2,7 @@
 
 use super::node::NodeRef;
 use super::nodes::ChangedRecords;
-use super::private::MAX_WORK;
+use super::private::MAX_OPEN_WORK;
 use super::{Edit, Tree};
 use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -84,6 +84,14 @@ impl Tree {
         Ok(OpenTree::Private(tree))
     }
 
+    /// Fails unless the nodes of a key can be read from their records. Those of a dirty tree cannot, and within one
+    /// transaction an outdated record may even have the revision that its link names.
+    pub(in crate::command) fn require_current_records(cx: &Evaluation<'_>, name: &[u8]) -> Evaluated<()> {
+        let Some(loan) = cx.view.loan(Key::new(cx.database, name)) else { return Ok(()) };
+        let tree = loan.borrow()?;
+        if tree.held() > 0 { Err(tree.needs_private_copy().into()) } else { Ok(()) }
+    }
+
     /// Writes a copy of a collection, including its nodes and its expiry, under `name`.
     pub(in crate::command) fn copy(cx: &mut Evaluation<'_>, stored: Stored<'_>, name: &Bytes) -> Evaluated<()> {
         let mut tree = Tree::decode(Key::new(cx.database, name), stored, cx.context.revision)?;
@@ -108,7 +116,7 @@ impl Tree {
 
     fn save_as_effects(mut self: Box<Tree>, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         // The nodes of a large change are freed as they are written.
-        let stays_open = cx.trees.is_some() && cx.work() <= MAX_WORK;
+        let stays_open = cx.trees.is_some() && cx.work() <= MAX_OPEN_WORK;
         self.nodes.save_as_effects(cx, &self.owner, stays_open)?;
         if self.is_gone() {
             return if self.exists() { cx.delete_record(self.owner) } else { Ok(()) };

@@ -1,4 +1,4 @@
-//! The private trees of a transaction or a draft, which stay open from one of its commands to the next.
+//! The private trees that a command gets from a cache, and leaves open for later commands.
 //!
 //! Saving a private tree produces all its effects, so forgetting it at any time changes nothing but the speed.
 
@@ -9,14 +9,13 @@ use smallvec::SmallVec;
 
 /// Few enough for a linear search.
 const MAX_TREES: usize = 32;
-/// All trees are closed after this many units of work on them. A unit is at most a few bytes in memory.
-pub(super) const MAX_WORK: u64 = 8 << 20;
+/// Trees are closed after this many units of work on them. A unit is at most a few bytes in memory.
+pub(in crate::command) const MAX_OPEN_WORK: u64 = 8 << 20;
 
 /// The private trees that no command has open, least recently saved first.
 #[derive(Default)]
 pub(crate) struct PrivateTrees {
     trees: SmallVec<[Box<Tree>; 2]>,
-    work: u64,
 }
 
 impl PrivateTrees {
@@ -29,11 +28,6 @@ impl PrivateTrees {
     pub(in crate::command) fn remove(&mut self, key: Key<'_>) -> Option<Box<Tree>> {
         let index = self.trees.iter().rposition(|tree| tree.owner.as_key() == key)?;
         Some(self.trees.remove(index))
-    }
-
-    /// Closes the trees that were saved at a revision whose effects are not committed.
-    pub(crate) fn close_saved_at(&mut self, revision: Revision) {
-        self.trees.retain(|tree| tree.revision != Some(revision));
     }
 
     /// Removes the tree that was saved last.
@@ -52,14 +46,5 @@ impl PrivateTrees {
             self.trees.drain(..MAX_TREES / 2);
         }
         self.trees.push(tree);
-    }
-
-    /// Accounts for the work of a command.
-    #[inline]
-    pub(in crate::command) fn add_work(&mut self, work: u64) {
-        self.work = self.work.saturating_add(work);
-        if self.work > MAX_WORK {
-            *self = PrivateTrees::default();
-        }
     }
 }

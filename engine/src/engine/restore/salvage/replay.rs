@@ -75,8 +75,6 @@ pub(super) fn execute(
     };
     let mut step = VerdictUpdate { ledger, absent };
     match (&command.action, &reply) {
-        // A guard does not depend on the state.
-        _ if command.guard().is_some() && command.preconditions().is_empty() && reply == Reply::Aborted => Ok(()),
         (Action::Apply(apply), Reply::Written(_)) => step.apply(apply),
         (Action::Apply(_), _) => Ok(()),
         (Action::Transaction(transaction), _) => {

@@ -113,7 +113,7 @@ fn watch_sees_a_change_in_place() {
         let revision = replica.engine.store().read(Key::from(b"list"), 0, |stored| Some(stored?.revision)).unwrap();
         let preconditions = vec![Precondition { key: Key::from(b"list").to_buf(), revision }];
         let commands = vec![push("other")];
-        Command::from(Transaction { preconditions, commands, all_or_nothing: false, guard: None, drafted: None })
+        Command::from(Transaction { preconditions, commands, all_or_nothing: false })
     };
     let commands = [push("list"), watched(&replica)];
     assert_eq!(replica.execute(&batch_of(2, 1000, commands))[1], Reply::Aborted);
@@ -125,7 +125,9 @@ fn watch_sees_a_change_in_place() {
 fn node_that_was_never_written_leaves_a_tombstone() {
     assert_like_reference(|replica| {
         replica.execute(&batch_of(2, 1000, vec![pop(Side::Left, 30); 13]));
-        assert!(replica.state().records_and_tombstones.iter().filter(|it| it.starts_with("Removed")).count() > 100);
+        assert!(
+            replica.state().records_and_tombstones.iter().filter(|(it, _)| it.starts_with("Removed")).count() > 100
+        );
     });
 }
 

@@ -20,10 +20,11 @@ use skink_engine::command::family::stream::{
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
-    Action, Command, CommandError, DatabaseCommand, Double, Expiry, Guard, HashCommand, HyperLogLogCommand,
-    KeyspaceCommand, Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern, Precondition, Put, PutMode,
-    Range, RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
+    Action, Command, CommandError, DatabaseCommand, Double, Expiry, HashCommand, HyperLogLogCommand, KeyspaceCommand,
+    Limit, ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Order, Pattern, Precondition, Put, PutMode, Range,
+    RangeQuery, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
 };
+use skink_engine::engine::Draft;
 use skink_engine::engine::OrphanCursor;
 use skink_engine::key::{Space, ValueType};
 use skink_engine::position::{Instance, Revision};
@@ -126,10 +127,10 @@ impl Recorder<'_> {
         }
     }
 
-    /// Returns the guard that the next step passes.
-    fn guard(&self) -> Guard {
+    /// Returns a draft of the next step, which logs its records.
+    fn large_draft(&self) -> Draft {
         let context = self.execution.context;
-        Guard { revision: context.revision, now_ms: context.now_ms + self.elapsed_ms }
+        Draft::new(&self.execution.engine, context.revision, context.now_ms + self.elapsed_ms, 0)
     }
 
     /// Replaces `KEY` by a collection of these elements.
@@ -152,7 +153,7 @@ impl Recorder<'_> {
 }
 
 fn transaction(commands: Vec<Command>) -> Transaction {
-    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false, guard: None, drafted: None }
+    Transaction { preconditions: Vec::new(), commands, all_or_nothing: false }
 }
 
 fn long(len: usize) -> Bytes {
@@ -409,16 +410,12 @@ fn transactions(recorder: &mut Recorder<'_>) {
             TYPES.map(|(value_type, initial)| insert(value_type, &format!("{initial}0").into(), (0..300).map(member)));
         let parts = fills.iter().flat_map(Command::parts).cloned();
         recorder.run(transaction([DatabaseCommand::FlushAll.into()].into_iter().chain(parts).collect()));
-        for (revision_error, time_error_ms) in [(0, 0), (1, 0), (0, 0), (0, 1), (0, 0)].repeat(2) {
-            let context = recorder.execution.context;
-            let revision = Revision::from_raw(context.revision.get() + revision_error);
-            let guard = Guard { revision, now_ms: context.now_ms + time_error_ms };
+        for _ in 0..10 {
             let commands = recorder.draw(proptest::collection::vec(&family, 1..8));
-            let reply = recorder.run(Transaction::guarded(guard, commands.clone()));
-            assert_eq!(reply == Reply::Aborted, revision_error + time_error_ms > 0);
+            recorder.run(Transaction::of(commands.clone()));
             let revision = recorder.execution.engine.store().revision_of(b"h0"[..].into());
             let preconditions = vec![Precondition { key: "h0".into(), revision }];
-            recorder.run(Transaction { preconditions, commands, all_or_nothing: true, guard: None, drafted: None });
+            recorder.run(Transaction { preconditions, commands, all_or_nothing: true });
         }
     }
     recorder.run(DatabaseCommand::Flush);

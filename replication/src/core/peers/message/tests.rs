@@ -93,7 +93,7 @@ fn samples() -> Vec<PeerMessage> {
         vec![Ok("reply".into()), Err(WriteError::Uncertain("why".into())), Err(Refusal::ShuttingDown.into())];
     outcomes.extend(refusals.map(|kind| Err(kind("why".into()).into())));
     let owner = Owner { user: UserId(*b"0123456789abcdef"), is_admin: true };
-    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner };
+    let run = ScriptMessage::Run { id: 300, ballot: promise, calls: vec!["call".into()], owner, after: Some(299) };
     let ran = ScriptMessage::Ran { id: 300, outcomes };
     samples.extend([run, ran, ScriptMessage::Closing, ScriptMessage::Closed].map(PeerMessage::Script));
     let settings = Settings { notifications: "Egx".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) };

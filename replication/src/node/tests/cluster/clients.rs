@@ -150,8 +150,9 @@ impl Cluster {
         let disk = self.machines[&id(number)].disk.clone();
         let node = self.node(number);
         let engine = Arc::clone(&node.core.cx.engine);
-        let ids = node.core.ordering.paxos.ids_after(engine.checkpoints().last_checkpoint());
-        let positions: Vec<LogPosition> = ids.iter().filter_map(|id| node.core.ordering.paxos.payload(id)).collect();
+        let headers = node.core.ordering.paxos.headers_after(engine.checkpoints().last_checkpoint());
+        let positions: Vec<LogPosition> =
+            headers.iter().filter_map(|it| node.core.ordering.paxos.payload(&it.id)).collect();
         assert!(!positions.is_empty());
         for position in positions {
             let Fault::Corrupt { path, offset, .. } = damaged(engine.log_files(), position, "") else { continue };

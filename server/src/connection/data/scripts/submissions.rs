@@ -1,7 +1,12 @@
-//! Sends a connection's calls to the replica, one submission at a time.
+//! Sends a connection's calls to the replica, in order, with several submissions in flight.
 //!
-//! The answer to one submission sends the next, on the replica's thread. If the connection did that, its calls would
-//! just miss the next round, and wait for a whole commit more.
+//! Libraries multiplex many requests over one connection. If a submission waited for the answer to the previous one,
+//! each of their calls would take two round trips.
+//!
+//! ```text
+//! push --> unsent --send--> in flight --outcome--> answered
+//!            ^--all answers are in-- returned <--' no outcome: it has not run, nor has any later call
+//! ```
 
 use super::aborts::Submitter;
 use crate::connection::admin::audit;
@@ -9,89 +14,106 @@ use crate::connection::pipeline::operation::unless_stalled;
 use crate::context::ServerContext;
 use crate::script::call::Answer;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use skink_engine::command::Reply;
-use skink_replication::batch::round::CallOutcome;
+use skink_replication::batch::round::{CallOutcome, Caller, Client};
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::constants::sizes::{MAX_CALL_LEN, MAX_SUBMISSION_CALLS};
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
-/// A submission may always have this many bytes.
-const MIN_SUBMISSION_LEN: usize = 128 << 10;
+/// The most submissions in flight.
+const MAX_IN_FLIGHT: usize = 32;
+/// The calls in flight may always have this many bytes.
+const MIN_WINDOW_LEN: usize = 256 << 10;
 
-/// The calls that the replica has not answered.
+/// The outcomes of consecutive calls.
+pub(super) type Outcomes = Vec<Result<Answer, WriteError>>;
+
+/// A submission in flight.
+struct Sent {
+    calls: Vec<Bytes>,
+    /// An error applies to all unanswered calls of the connection.
+    answer: Pin<Box<dyn Future<Output = Result<Outcomes, WriteError>>>>,
+}
+
+/// The encoded calls that the replica has not answered. In their order, they are returned, in flight or unsent.
 #[derive(Default)]
 pub(super) struct UnansweredCalls {
-    /// Encoded, and oldest first.
-    pub(super) calls: VecDeque<Bytes>,
-    /// Whether the connection has capacity for the replies of one more submission.
-    pub(super) has_capacity: bool,
-    /// The bytes of the calls in the last answer.
-    answered_bytes: usize,
+    client: Arc<Client>,
+    returned: Vec<Bytes>,
+    in_flight: VecDeque<Sent>,
+    unsent: VecDeque<Bytes>,
+    /// The bytes of the calls in flight, and of those in the last answer.
+    in_flight_len: usize,
+    answered_len: usize,
 }
 
 impl UnansweredCalls {
-    /// Calls that do not fit in their round are sent again, so a submission is not much more than the last round took.
-    fn next_submission(&self) -> Vec<Bytes> {
-        let max_len = (2 * self.answered_bytes).clamp(MIN_SUBMISSION_LEN, MAX_CALL_LEN);
-        let mut len = 0;
-        let fits = |call: &&Bytes| {
-            len += call.len();
-            len <= max_len.max(call.len())
-        };
-        self.calls.iter().take(MAX_SUBMISSION_CALLS).take_while(fits).cloned().collect()
+    pub(super) fn push(&mut self, call: Bytes) {
+        self.unsent.push_back(call);
     }
 
-    /// Removes answered calls, and returns whether to send more at once.
-    fn remove(&mut self, count: usize) -> bool {
-        self.answered_bytes = self.calls.drain(..count).map(|call| call.len()).sum();
-        std::mem::take(&mut self.has_capacity) && !self.calls.is_empty()
+    pub(super) fn has_any_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
-}
 
-/// A submission in flight.
-pub(super) struct SentSubmission(oneshot::Receiver<Result<SubmissionAnswer, WriteError>>);
+    /// Returns whether a call of `len` bytes may join those in flight. Calls that do not fit in their round are sent
+    /// again, so little more is in flight than the last round took.
+    fn fits(&self, len: usize) -> bool {
+        self.in_flight_len == 0
+            || self.in_flight_len + len <= (2 * self.answered_len).clamp(MIN_WINDOW_LEN, MAX_CALL_LEN)
+    }
 
-pub(super) struct SubmissionAnswer {
-    /// The outcomes of the first calls.
-    pub(super) outcomes: Vec<Result<Answer, WriteError>>,
-    pub(super) next: Option<SentSubmission>,
-}
+    /// Returns whether there is a submission to [send](UnansweredCalls::send).
+    pub(super) fn can_send(&self) -> bool {
+        self.returned.is_empty()
+            && self.in_flight.len() < MAX_IN_FLIGHT
+            && self.unsent.front().is_some_and(|call| self.fits(call.len()))
+    }
 
-impl SentSubmission {
-    /// Sends the first calls of a backlog, which must have no submission in flight.
-    pub(super) fn send(
-        server: &Arc<ServerContext>,
-        backlog: &Arc<Mutex<UnansweredCalls>>,
-        caller: Submitter,
-    ) -> SentSubmission {
-        let submission = backlog.lock().next_submission();
+    /// Sends the first unsent calls as one submission.
+    pub(super) fn send(&mut self, server: &Arc<ServerContext>, submitter: Submitter) {
+        let mut calls = Vec::new();
+        while calls.len() < MAX_SUBMISSION_CALLS && self.can_send() {
+            calls.extend(self.unsent.pop_front().inspect(|call| self.in_flight_len += call.len()));
+        }
         let (sender, receiver) = oneshot::channel();
-        let (weak_server, backlog) = (Arc::downgrade(server), Arc::downgrade(backlog));
-        let owner = caller.owner;
-        let interest = backlog.clone();
+        let (weak_server, owner) = (Arc::downgrade(server), submitter.owner);
         let reply = move |outcomes: Vec<CallOutcome>| {
             let Some(server) = weak_server.upgrade() else { return };
-            let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| decode(&server, &caller, outcome)).collect();
-            let mut next = None;
-            if let Some(backlog) = backlog.upgrade() {
-                let has_more = backlog.lock().remove(outcomes.len());
-                if has_more && !server.broker.is_busy() {
-                    next = Some(SentSubmission::send(&server, &backlog, caller));
-                }
-            }
-            drop(sender.send(Ok(SubmissionAnswer { outcomes, next })));
+            drop(sender.send(Ok(outcomes.into_iter().map(|outcome| decode(&server, &submitter, outcome)).collect())));
         };
-        server.replica.submit_calls(owner, submission, Some(interest), Box::new(reply));
-        SentSubmission(receiver)
+        let caller = Caller { client: Arc::downgrade(&self.client), follows_previous: self.has_any_in_flight() };
+        server.replica.submit_calls(owner, calls.clone(), Some(caller), Box::new(reply));
+        let answer = unless_stalled(Arc::clone(&server.replica), receiver, |errors| errors.uncertain);
+        let answer =
+            async { answer.await.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into()))) };
+        self.in_flight.push_back(Sent { calls, answer: Box::pin(answer) });
     }
 
-    /// Waits for the answer. An error applies to the whole backlog.
-    pub(super) async fn answer(self, server: Arc<ServerContext>) -> Result<SubmissionAnswer, WriteError> {
-        let answer = unless_stalled(Arc::clone(&server.replica), self.0, |errors| errors.uncertain).await;
-        answer.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into())))
+    /// Waits for the answer to the oldest submission. Returns the outcomes of the oldest calls, if it has any. An error
+    /// applies to all calls.
+    pub(super) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Outcomes, WriteError>> {
+        let Some(oldest) = self.in_flight.front_mut() else { return Poll::Pending };
+        let mut outcomes = ready!(oldest.answer.as_mut().poll(cx))?;
+        let mut calls = std::mem::take(&mut oldest.calls);
+        self.in_flight.pop_front();
+        // Behind a call that has not run, none has, even if their submission has failed as a whole.
+        if !self.returned.is_empty() {
+            outcomes.clear();
+        }
+        self.in_flight_len -= calls.iter().map(Bytes::len).sum::<usize>();
+        if !outcomes.is_empty() {
+            self.answered_len = calls.drain(..outcomes.len()).map(|call| call.len()).sum();
+        }
+        self.returned.extend(calls);
+        if self.in_flight.is_empty() {
+            self.returned.drain(..).rev().for_each(|call| self.unsent.push_front(call));
+        }
+        Poll::Ready(Ok(outcomes))
     }
 }
 

@@ -19,13 +19,12 @@ use skink_engine::command::{
     ListCommand, MAX_KEY_LEN, Order, Publish, Put, PutMode, Range, RangeQuery, Reply, RowCommand, RowOperation,
     SetCommand, SortedSetCommand, StreamCommand, StringCommand, max_record_value_len,
 };
-use skink_engine::engine::Draft;
 use skink_engine::key::{Space, ValueType};
 use skink_engine::testing::strategies;
 
 impl Recorder<'_> {
     fn apply(&mut self, effects: Vec<Effect>) -> Reply {
-        self.run(Apply { guard: self.guard(), effects, messages: Vec::new(), flush: None })
+        self.run(Apply { effects, messages: Vec::new(), flush: None })
     }
 }
 
@@ -82,7 +81,7 @@ pub(super) fn deliveries(recorder: &mut Recorder<'_>) {
         (2, Side::Right, flush_with(4097), Reply::Null, 1),
     ] {
         recorder.refill(ValueType::List, (0..len).map(member));
-        let put_back = DeliveryCommand::Return { slot, revision: recorder.guard().revision, key: KEY };
+        let put_back = DeliveryCommand::Return { slot, revision: recorder.execution.context.revision, key: KEY };
         recorder.run(take(side, true));
         for command in between {
             recorder.run(command);
@@ -95,7 +94,7 @@ pub(super) fn deliveries(recorder: &mut Recorder<'_>) {
     assert_eq!(recorder.run(take(Side::Right, true)).data_len(), MAX_VALUE_LEN);
 }
 
-/// Applies the records of drafts and continues on their trees, then tries failing guards and malformed changes.
+/// Applies the records of drafts and continues on their trees, then tries malformed changes.
 pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
     recorder.set_notifications("AnKE");
     let fills =
@@ -104,14 +103,13 @@ pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
     commands.extend(fills.iter().flat_map(Command::parts).cloned());
     for family in strategies::collection_commands() {
         commands.push(Publish { channel: KEY, message: "text".into(), is_sharded: false }.into());
-        let mut draft = Draft::new(&recorder.execution.engine, recorder.guard(), 0);
+        let mut draft = recorder.large_draft();
         for command in &commands {
             draft.evaluate(command).unwrap();
         }
         let apply = draft.close().unwrap().unwrap().into_command();
         assert!(matches!(apply.action, Action::Apply(_)));
-        assert!(matches!(recorder.run(apply.clone()), Reply::Written(_)));
-        assert_eq!(recorder.run(apply), Reply::Aborted);
+        assert!(matches!(recorder.run(apply), Reply::Written(_)));
         recorder.run_random(&family, 10);
         commands = recorder.draw(proptest::collection::vec(&family, 20));
         commands.retain(|command| !command.is_read_only());
@@ -122,10 +120,8 @@ pub(super) fn large_calls(recorder: &mut Recorder<'_>) {
         value: long(value_len),
         expires_at_ms: u64::MAX >> 1,
     };
-    let late = Apply { guard: recorder.guard(), effects: vec![put(1, 1)], messages: Vec::new(), flush: None };
-    recorder.elapsed_ms += 1;
-    assert_eq!(recorder.run(late.clone()), Reply::Aborted);
-    recorder.run(transaction(vec![Apply { guard: recorder.guard(), ..late }.into()]));
+    let nested = Apply { effects: vec![put(1, 1)], messages: Vec::new(), flush: None };
+    recorder.run(transaction(vec![nested.into()]));
     for excess in [0, 1] {
         for effect in [
             put(MAX_KEY_LEN + excess, 1),

@@ -15,7 +15,6 @@ use skink_engine::command::{
     Put, PutMode, Reply, SetCommand, ShardChange, SortedSetCommand, SplitId, SplitStep, StreamCommand, StringCommand,
     Transaction,
 };
-use skink_engine::engine::Draft;
 use skink_engine::key::{Space, ValueType};
 use skink_engine::testing::strategies;
 
@@ -63,7 +62,7 @@ pub(super) fn chunked_strings(recorder: &mut Recorder<'_>) {
                 recorder.run(append(count));
             }
         }
-        let mut draft = Draft::new(&recorder.execution.engine, recorder.guard(), 0);
+        let mut draft = recorder.large_draft();
         for command in [append(CHUNK_LEN), copy(&KEY, "copy")] {
             draft.evaluate(&command).unwrap();
         }
@@ -230,8 +229,6 @@ pub(super) fn splits(recorder: &mut Recorder<'_>) {
         assert_eq!(recorder.run(change(step, split, last_ended)).is_failure(), fails);
         assert_eq!(recorder.run(append(1)) != Reply::Failed(CommandError::Inactive), is_active);
         recorder.run(KeyspaceCommand::Sweep { keys: vec![KEY] });
-        let guard = recorder.guard();
-        recorder.run(Transaction::guarded(guard, Vec::new()));
-        assert_eq!(recorder.run(Transaction::guarded(guard, vec![append(1)])), Reply::Aborted);
+        recorder.run(Transaction::of(vec![append(1)]));
     }
 }

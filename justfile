@@ -63,11 +63,11 @@ instructions *ARGUMENTS:
 deny:
     cargo deny check licenses bans sources
 
-# Build the archive, the Debian package and their checksums in target/artifacts. Requires cargo-deb and dpkg-dev.
+# Build the archive, the Debian package and their checksums in target/artifacts. Needs cargo-deb, dpkg-dev, llvm-profdata.
 release:
-    SKINK_BUILD_COMMIT=$(git describe --always --dirty || echo unknown) cargo build --locked --profile dist
+    SKINK_BUILD_COMMIT=$(git describe --always --dirty || echo unknown) shell/packaging/build-binary
     rm -rf target/artifacts
-    shell/packaging/build-release target/dist/skink target/artifacts
+    shell/packaging/build-release target/published/skink target/artifacts
 
 # Run what CI runs, or only some of its stages: quick, tests, libraries, instructions, lint.
 ci *STAGES:

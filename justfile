@@ -27,7 +27,7 @@ demo:
     cargo run --release -- demo
 
 # Run a coverage-guided fuzz target: resp_request, redis_command, statement, payload, page, segment, image, frame_head, log,
-# wal_index, ordering, script, transport_frames, transport_handshake.
+# wal_index, ordering, script, rdb, transport_frames, transport_handshake.
 fuzz TARGET *ARGUMENTS:
     RUSTC_BOOTSTRAP=1 cargo fuzz run --fuzz-dir tests/fuzz {{TARGET}} {{ARGUMENTS}}
 

@@ -56,7 +56,8 @@ pub use crate::pacing::debt::{Debt, Gauges};
 pub use crate::pacing::disk_space::{DiskSpace, Headroom};
 pub use crate::segment::{ExpiredKeys, Unnamed, Verdict};
 pub use crate::store::{
-    Among, ChangeFeed, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, Store, Version,
+    Among, ChangeFeed, ChangeLog, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, Store,
+    Version,
 };
 pub use draft::{Draft, DraftError, Drafted, DraftedChanges, InFlight};
 pub use open::Opened;

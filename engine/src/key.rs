@@ -38,8 +38,10 @@ impl Space {
     pub const SCRIPTS: Space = Space(18);
     /// Popped elements whose delivery is not confirmed yet.
     pub const DELIVERIES: Space = Space(19);
+    /// The sources of function libraries, and their index.
+    pub const LIBRARIES: Space = Space(20);
     /// The number of spaces.
-    pub(crate) const COUNT: usize = 20;
+    pub(crate) const COUNT: usize = 21;
 
     /// Returns whether clients can select this space.
     #[inline]

@@ -23,7 +23,7 @@ mod together;
 mod view;
 mod write_back;
 
-pub use changes::ChangeFeed;
+pub use changes::{ChangeFeed, ChangeLog};
 pub use deliveries::OpenDelivery;
 pub use handoff::{Among, Found, HandoffReceiver, Version};
 pub use orphans::OrphanCursor;
@@ -40,7 +40,7 @@ use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::{Place, Segment, SegmentCut, SegmentGuard, backup_backed_len};
+use crate::segment::{ExpiredKeys, Place, Segment, SegmentCut, SegmentGuard, backup_backed_len};
 use generations::Generations;
 use layout::Layout;
 use long_nodes::LongNodes;
@@ -187,12 +187,12 @@ impl Store {
 
     /// Takes the keys that commands have found expired, and that are still there at `now_ms`. Sweeping them emits their
     /// `expired` events. There are none while those events are off.
-    pub fn take_expired_reads(&self, now_ms: u64) -> Result<Vec<KeyBuf>, Fault> {
-        let (noted, mut expired) = (std::mem::take(&mut *self.expired_reads.lock()), Vec::new());
+    pub fn take_expired_reads(&self, now_ms: u64) -> Result<ExpiredKeys, Fault> {
+        let (noted, mut expired) = (std::mem::take(&mut *self.expired_reads.lock()), ExpiredKeys::default());
         for key in noted {
             // The command that looked for it may have replaced it.
             if self.read(key.as_key(), 0, |stored| stored.is_some_and(|stored| !stored.is_visible_at(now_ms)))? {
-                expired.push(key);
+                expired.keys.push(key);
             }
         }
         Ok(expired)
@@ -255,7 +255,8 @@ impl Store {
         self.is_adopting.store(is_adopting, Ordering::Release);
     }
 
-    pub(crate) fn is_adopting(&self) -> bool {
+    /// Returns whether a hand-off is being received (see [`Store::set_adopting`]).
+    pub fn is_adopting(&self) -> bool {
         self.is_adopting.load(Ordering::Acquire)
     }
 

@@ -79,10 +79,10 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, EventClass, KeyspaceCommand, Plan, WriteKind};
+use skink_engine::command::{Action, Command, EventClass, Plan, WriteKind};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
-use skink_engine::key::{KeyBuf, SegmentId};
+use skink_engine::key::SegmentId;
 use skink_engine::position::Instance;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -649,8 +649,8 @@ impl Node {
         self.core.ordering.submit(&mut self.core.cx, gate, proxy, batch, reply);
     }
 
-    /// Proposes the deletion of expired keys. A follower does so only while subscribers wait for their events.
-    pub fn sweep(&mut self, keys: Vec<KeyBuf>) {
+    /// Proposes the removal of expired keys and fields. A follower does so only while subscribers wait for their events.
+    pub fn sweep(&mut self, sweeps: Vec<Command>) {
         let engine = &self.core.cx.engine;
         if !self.core.ordering.leads()
             && !engine.store().evaluation_settings().notifications.include(EventClass::Expired)
@@ -659,9 +659,8 @@ impl Node {
         }
         let max_len = crate::batch::max_len(engine, Some(MAX_SWEEP_BYTES / 8));
         let (mut commands, mut len, seed) = (Vec::new(), 0, engine.store().seed());
-        // One command per key, so that executing one out of order does not depend on the other keys.
-        for key in keys {
-            let plan = Plan::new(Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] }), seed);
+        for sweep in sweeps {
+            let plan = Plan::new(sweep, seed);
             let size = plan.size();
             if len + size > max_len {
                 self.propose_within_capacity(std::mem::take(&mut commands), None);

@@ -1,4 +1,5 @@
-//! What clients do: the open connections, blocked clients, subscriptions, request counters and the slow log.
+//! What clients do: the open connections, blocked clients, subscriptions, tracked keys, request counters and the
+//! slow log.
 //!
 //! IO threads record here on the request path, so a fast request touches nothing that another thread writes.
 
@@ -11,4 +12,5 @@ pub(crate) mod pubsub;
 pub(crate) mod samples;
 pub(crate) mod scripts;
 pub(crate) mod slow_log;
+pub(crate) mod tracking;
 pub(crate) mod trouble;

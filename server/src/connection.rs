@@ -61,6 +61,7 @@ use pipeline::input::{Input, InputBudget, OUT_OF_REQUEST_MEMORY};
 use pipeline::operation::OperationResult;
 use pipeline::output::OutputBudget;
 use session::auth::Auth;
+use session::tracking::Tracking;
 use session::{Session, local, monitor, pubsub};
 use skink_engine::command::{Command, Plan};
 use skink_replication::batch::{Refusal, WriteError};
@@ -158,6 +159,7 @@ pub(crate) struct Connection {
     blocking: Option<Box<Blocking>>,
     consumer_updates: blocking::ConsumerUpdates,
     subscriptions: Subscriptions,
+    tracking: Tracking,
     monitor: Option<FeedReader>,
     statements: PendingStatements,
     export: Lease<export::Snapshot>,
@@ -189,6 +191,7 @@ impl Connection {
             blocking: None,
             consumer_updates: blocking::ConsumerUpdates::default(),
             subscriptions: context.server.broker.subscriptions(client.id()),
+            tracking: Tracking::new(Arc::clone(&context.server), Arc::clone(&client)),
             monitor: None,
             statements: PendingStatements::default(),
             export: Lease::default(),
@@ -207,6 +210,10 @@ impl Connection {
             self.pipeline.collect_replies();
             while let Some(error) = self.pipeline.take_exceeded_limit() {
                 Submitter::of(&self.auth).report_abort(&self.context.server, None, &error.to_string());
+            }
+            // A write that has been answered anywhere here is reported before the reply to any later request.
+            if self.deliver_invalidations().is_err() {
+                return;
             }
             let has_more = self.start_burst();
             self.publish_usage();
@@ -307,6 +314,7 @@ impl Connection {
             && !self.client.is_killed()
             && self.blocking.is_none()
             && self.pipeline.can_accept()
+            && !self.tracking.is_withholding()
             && (self.uncommitted.is_none() || self.pipeline.is_drained())
             && self.auth.allows_requests(self.pipeline.output().len())
     }
@@ -380,6 +388,8 @@ impl Connection {
         }
         progressed |= self.pipeline.has_script_calls() && self.advance_scripts(cx);
         progressed |= self.blocking.is_some() && self.advance_blocking(cx)?;
+        // Before sending, so that the reply to a write and its invalidation arrive together.
+        progressed |= self.deliver_invalidations()?;
         progressed |= self.auth.poll_delay_end(cx).is_ready();
         if !self.auth.is_delayed() {
             let unsent = self.pipeline.output().len();
@@ -476,6 +486,9 @@ impl Connection {
                 {
                     check.count(*violation, command, self.client.address());
                 }
+                if let Some(accesses) = &answer.accesses {
+                    self.tracking.add_accesses(accesses);
+                }
                 if answer.has_watched_key_changed {
                     self.watches.invalidate();
                 }
@@ -553,6 +566,19 @@ impl Connection {
                 tracing::warn!(client = %self.client.address(), "subscriber disconnected: {loss}");
             }
             io::Error::other(loss)
+        })
+    }
+
+    /// Moves invalidations to the output. Returns whether anything has happened. An error ends the connection.
+    #[inline]
+    fn deliver_invalidations(&mut self) -> io::Result<bool> {
+        if !self.tracking.is_due() {
+            return Ok(false);
+        }
+        self.tracking.deliver(&mut self.pipeline, &mut self.auth, !self.subscriptions.is_empty()).inspect_err(|error| {
+            if self.context.server.warning_limiter.may_log() {
+                tracing::warn!(client = %self.client.address(), "tracking client disconnected: {error}");
+            }
         })
     }
 

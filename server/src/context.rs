@@ -10,6 +10,7 @@ use crate::activity::pubsub::Broker;
 use crate::activity::samples::Samples;
 use crate::activity::scripts::ScriptStatistics;
 use crate::activity::slow_log::SlowLog;
+use crate::activity::tracking::Tracker;
 use crate::activity::trouble::Trouble;
 use crate::auth::control::AccessControl;
 use crate::config::ServerConfig;
@@ -64,6 +65,8 @@ pub struct ServerContext {
     pub(crate) failover: Option<Arc<Failover>>,
     /// Publish and subscribe.
     pub(crate) broker: Arc<Broker>,
+    /// The keys that clients cache.
+    pub(crate) tracker: Tracker,
     /// The clients that wait in blocking commands.
     pub(crate) waiters: Arc<Mutex<Registry>>,
     /// The lists that are job queues, and the counts of returned jobs.
@@ -136,7 +139,8 @@ impl ServerContext {
     }
 
     pub(crate) fn master_clients(&self) -> MasterClients<'_> {
-        MasterClients { replica: &self.replica, clients: &self.clients, waiters: &self.waiters, broker: &self.broker }
+        let ServerContext { replica, clients, waiters, broker, tracker, .. } = self;
+        MasterClients { replica, clients, waiters, broker, tracker }
     }
 
     /// Returns the connection limit of each port.

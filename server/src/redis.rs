@@ -31,8 +31,10 @@ pub use categories::{CATEGORIES, categories_of, is_in_category};
 pub use commands::acl::AclRequest;
 pub use commands::clients::{CLIENT_IDS_PER_REPLICA, ClientFilter, ClientType};
 pub use commands::cluster::ClusterQuery;
+pub use commands::function::{FunctionRequest, RestorePolicy};
 pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
 pub use commands::script::{ScriptName, ScriptRequest};
+pub use commands::tracking::{TrackingMode, TrackingOptions, TrackingRequest};
 pub use commands::transaction::transaction;
 pub use error::RequestError;
 pub(crate) use error::{invalid, quote};
@@ -50,7 +52,7 @@ pub use table::{CommandSpec, Flags, Release, Secrets, find};
 use crate::resp::Arguments;
 
 /// The version of Redis whose commands clients may expect.
-pub(crate) const REDIS_VERSION: &str = "7.2.0";
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// Parses a request's arguments.
 ///

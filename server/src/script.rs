@@ -1,4 +1,4 @@
-//! Lua scripts. A connection encodes a request as a call, which the leader runs in a script round.
+//! Lua scripts and functions. A connection encodes a request as a call, which the leader runs in a script round.
 //!
 //! ```text
 //! connection --Call--> replica --> the leader's script thread: interpreter --> lua --redis.call--> host --> draft
@@ -8,6 +8,7 @@
 //! Only the writes reach the log, so Lua never runs in replay, recovery or a restore (L1).
 
 pub(crate) mod call;
+mod functions;
 mod host;
 pub(crate) mod interpreter;
 pub mod lua;

@@ -14,6 +14,7 @@ use crate::activity::clients::Clients;
 use crate::activity::counters::Counters;
 use crate::activity::pubsub::Broker;
 use crate::activity::slow_log::SlowLog;
+use crate::activity::tracking::Tracker;
 use crate::auth::control::AccessControl;
 use crate::auth::file::UserFileError;
 use crate::config::timeouts::DRAIN_TIMEOUT;
@@ -292,6 +293,7 @@ pub fn start_reporting(
         shards,
         failover: has_failover.then(Arc::default),
         broker: Broker::attach(&replica),
+        tracker: Tracker::new(Arc::clone(replica.engine().store().changes())),
         waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),
         counters: Counters::new(io_threads),
         samples: Default::default(),

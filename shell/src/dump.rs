@@ -1,5 +1,5 @@
 //! The files of `skink export` and `skink import`: JSON lines or CSV, with one row per key, or several for a large
-//! collection. An export can also be a list of Redis commands.
+//! collection. An export can also be a list of Redis commands, and an import can also read an RDB file.
 //!
 //! `docs/guide/export.md` specifies the fields. Every row has the same shape, so that other tools need not skip a
 //! trailer. Instead, each row carries a running checksum, and the last one is marked. That locates corruption, and
@@ -10,6 +10,7 @@ mod elements;
 mod json;
 mod lines;
 pub mod pages;
+mod rdb;
 mod reader;
 mod rebuild;
 mod resp;
@@ -17,9 +18,10 @@ mod row;
 mod writer;
 
 pub use elements::{CHUNK_WEIGHT, Element, weight};
-pub use lines::{ReadError, is_redis_data};
+pub use lines::{Place, ReadError, is_redis_data};
+pub use rdb::{Found, RdbReader, describe_key};
 pub use reader::{ReadOptions, Reader};
-pub use rebuild::{Rebuild, Request, owned};
+pub use rebuild::{Rebuild, Request, field_expiry, owned};
 pub use row::check_lengths;
 pub use writer::Writer;
 
@@ -37,6 +39,8 @@ pub enum Format {
     Csv,
     /// Commands for `redis-cli --pipe`.
     Resp,
+    /// A snapshot of Redis or Valkey, such as dump.rdb.
+    Rdb,
 }
 
 impl Format {
@@ -49,12 +53,12 @@ impl Format {
     }
 }
 
-/// A key with its value and expiry.
+/// A key with its value and expiry, or a function library.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// The database, if one is named.
     pub database: Option<Space>,
-    /// The key.
+    /// The key, or the name of the library.
     pub key: Vec<u8>,
     /// The value.
     pub value: Value,
@@ -76,6 +80,8 @@ pub enum Value {
     String(Vec<u8>),
     /// Some or all of a collection.
     Part(Part),
+    /// The source of a function library, which belongs to no database.
+    Library(Vec<u8>),
 }
 
 /// Consecutive elements of a collection.
@@ -91,21 +97,51 @@ pub struct Part {
     pub elements: Vec<Element>,
 }
 
+/// Divides the elements of a collection into parts of about [`CHUNK_WEIGHT`].
+pub struct Parts {
+    open: Part,
+    weight: usize,
+}
+
+impl Parts {
+    /// Starts the first part.
+    pub fn new(value_type: ValueType) -> Parts {
+        Parts { open: Part { value_type, number: 1, is_last: false, elements: Vec::new() }, weight: 0 }
+    }
+
+    /// Adds an element. Returns the part before it, if it does not fit in that.
+    pub fn add(&mut self, element: Element) -> Option<Part> {
+        let full = (self.weight > 0 && self.weight + weight(&element) > CHUNK_WEIGHT).then(|| {
+            self.weight = 0;
+            let next = Part { number: self.open.number + 1, elements: Vec::new(), ..self.open };
+            std::mem::replace(&mut self.open, next)
+        });
+        self.weight += weight(&element);
+        self.open.elements.push(element);
+        full
+    }
+
+    /// Returns the last part, which is empty if no element was added.
+    pub fn finish(self) -> Part {
+        Part { is_last: true, ..self.open }
+    }
+}
+
 impl Value {
     /// Returns whether this is its key's first row.
     pub fn is_first(&self) -> bool {
-        matches!(self, Value::String(_) | Value::Part(Part { number: 1, .. }))
+        matches!(self, Value::String(_) | Value::Library(_) | Value::Part(Part { number: 1, .. }))
     }
 
     /// Returns whether this is its key's last row.
     pub fn is_last(&self) -> bool {
-        matches!(self, Value::String(_) | Value::Part(Part { is_last: true, .. }))
+        matches!(self, Value::String(_) | Value::Library(_) | Value::Part(Part { is_last: true, .. }))
     }
 
     /// Returns about how many bytes of memory it takes.
     pub fn weight(&self) -> usize {
         match self {
-            Value::String(bytes) => bytes.len(),
+            Value::String(bytes) | Value::Library(bytes) => bytes.len(),
             Value::Part(part) => part.elements.iter().map(weight).sum(),
         }
     }

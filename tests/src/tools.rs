@@ -6,8 +6,15 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 /// The client libraries that the tests install, as `pip` and `npm` name them.
-const PYTHON_LIBRARIES: &[&str] =
-    &["redis==8.2.1", "celery[redis]==5.7.0", "kombu==5.7.0", "rq==3.1.0", "django==5.2.20", "django-redis==7.0.0"];
+const PYTHON_LIBRARIES: &[&str] = &[
+    "redis==8.2.1",
+    "celery[redis]==5.7.0",
+    "kombu==5.7.0",
+    "rq==3.1.0",
+    "django==5.2.20",
+    "django-redis==7.0.0",
+    "streaq==7.2.0",
+];
 const NODE_LIBRARIES: &[&str] = &[
     "ioredis@6.2.0",
     "redis@6.4.0",

@@ -13,6 +13,7 @@ use super::evaluation::{Evaluated, Evaluation};
 use super::family::bitmap::BitmapCommand;
 use super::family::database::{DatabaseCommand, Flush};
 use super::family::delivery::{DeliveryCommand, DeliverySlot};
+use super::family::dump::DumpCommand;
 use super::family::geo::GeoCommand;
 use super::family::hash::HashCommand;
 use super::family::hyperloglog::HyperLogLogCommand;
@@ -88,6 +89,8 @@ pub enum Action {
     Row(RowCommand),
     /// Takes a step of a split: [`Reply::Written`]. It is never part of a transaction.
     ChangeShard(ShardChange),
+    /// A command on the serialized form of a value.
+    Dump(DumpCommand),
 }
 
 /// Implements the conversion of each family's command into its variant of [`Action`].
@@ -119,6 +122,7 @@ into_action! {
     Publish(Publish),
     Delivery(DeliveryCommand),
     Apply(Apply),
+    Dump(DumpCommand),
     Row(RowCommand),
 }
 
@@ -158,6 +162,7 @@ impl Action {
             Action::HyperLogLog(command) => command.describe(),
             Action::Hash(command) => command.describe(),
             Action::Row(command) => command.describe(),
+            Action::Dump(command) => command.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
@@ -187,6 +192,7 @@ impl Action {
             Action::HyperLogLog(command) => command.evaluate(cx),
             Action::Hash(command) => command.evaluate(cx),
             Action::Row(command) => command.evaluate(cx),
+            Action::Dump(command) => command.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),
@@ -230,12 +236,14 @@ impl Command {
     }
 
     /// Like [`Plan::reaches_nodes`](super::Plan::reaches_nodes), but includes the commands that do so only if they find
-    /// a chunked string.
+    /// a chunked string or an expired field.
     pub fn may_reach_nodes(&self) -> bool {
         let on_string = |part: &Command| match &part.action {
             Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) => !part.is_blind(),
             Action::Keyspace(command) => command.describe().usage != Usage::Delete,
-            Action::Database(command) => matches!(command, DatabaseCommand::ReadRange(_)),
+            Action::Database(command) => {
+                matches!(command, DatabaseCommand::ReadRange(_) | DatabaseCommand::RankBySize(_))
+            }
             _ => false,
         };
         self.parts().iter().any(|part| part.action.reaches_nodes() || on_string(part))

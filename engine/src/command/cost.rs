@@ -13,6 +13,7 @@
 use super::action::{Action, Command};
 use super::description::{Access, CostModel, Footprint, Usage, WorstCase, WriteKind};
 use super::evaluation::tree::WORK_PER_ENTRY;
+use super::family::library::MAX_LIBRARIES_LEN;
 use super::family::script_index::{INDEX_NAME, MAX_CLASS_LEN};
 use super::family::string::StringCommand;
 use super::plan::{Part, Plan, PlannedKey};
@@ -240,6 +241,7 @@ impl CostModel {
 fn entries_per_element(action: &Action) -> Option<u64> {
     match action {
         Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::Keyspace(_) => None,
+        Action::Dump(_) => None,
         Action::SortedSet(_) | Action::Geo(_) => Some(2),
         _ => Some(1),
     }
@@ -427,10 +429,9 @@ impl<'c> Estimator<'_, 'c> {
         self.worst_case = self.worst_case.max(match part.cost.worst_case {
             WorstCase::DeletesKeys => (MAX_WRITTEN_LEN + MAX_EFFECTS * CHANGE_OVERHEAD) as u64,
             WorstCase::RewritesScripts => {
-                match (self.sizes.look_up)(Key::new(Space::SCRIPTS, INDEX_NAME)).0.value_len {
-                    0 => 0,
-                    _ => 2 * MAX_CLASS_LEN as u64,
-                }
+                let is_used = |space| (self.sizes.look_up)(Key::new(space, INDEX_NAME)).0.value_len > 0;
+                let scripts_len = if is_used(Space::SCRIPTS) { 2 * MAX_CLASS_LEN } else { 0 };
+                (scripts_len + if is_used(Space::LIBRARIES) { 2 * MAX_LIBRARIES_LEN } else { 0 }) as u64
             }
             WorstCase::Unbounded => u64::MAX,
             WorstCase::None | WorstCase::DeletesNodes | WorstCase::RewritesNodes(_) | WorstCase::AddsPending { .. } => {

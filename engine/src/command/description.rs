@@ -171,7 +171,7 @@ pub(super) enum WorstCase {
     },
     /// It deletes any number of keys.
     DeletesKeys,
-    /// It writes all stored scripts again.
+    /// It writes all stored scripts and function libraries again.
     RewritesScripts,
     /// It multiplies other keys' values.
     Unbounded,

@@ -290,7 +290,7 @@ impl<'a> Evaluation<'a> {
         value: Bytes,
         expires_at_ms: u64,
     ) -> Evaluated<()> {
-        self.begin_change(&key, Some(&value))?;
+        self.begin_change(&key, Some(value_type), value.len())?;
         self.effects.push(Effect::Put { key, value_type, value, expires_at_ms });
         Ok(())
     }
@@ -302,7 +302,7 @@ impl<'a> Evaluation<'a> {
 
     /// Deletes a record of any space that the view has.
     pub(super) fn delete_record(&mut self, key: KeyBuf) -> Evaluated<()> {
-        self.begin_change(&key, None)?;
+        self.begin_change(&key, None, 0)?;
         self.effects.push(Effect::Delete { key });
         Ok(())
     }
@@ -318,9 +318,9 @@ impl<'a> Evaluation<'a> {
         TreeId::new(self.context.revision, self.budget.trees)
     }
 
-    /// Pays for changing a record, and closes the tree whose head it is.
+    /// Pays for changing a record, and closes the tree whose head it is. `new_type` is `None` for a deletion.
     #[inline]
-    fn begin_change(&mut self, key: &KeyBuf, value: Option<&Bytes>) -> Evaluated<()> {
+    fn begin_change(&mut self, key: &KeyBuf, new_type: Option<ValueType>, value_len: usize) -> Evaluated<()> {
         if key.name.len() > MAX_KEY_LEN {
             return Err(CommandError::KeyTooLong { len: key.name.len(), max: MAX_KEY_LEN }.into());
         }
@@ -328,9 +328,9 @@ impl<'a> Evaluation<'a> {
             trees.remove(key.as_key());
         }
         if self.settings.notifications.are_on() && key.space.is_database() {
-            self.notify_replaced(key.as_key(), value.is_some())?;
+            self.notify_replaced(key.as_key(), new_type)?;
         }
-        self.pay_for_records(1, key.name.len() + value.map_or(0, Bytes::len))
+        self.pay_for_records(1, key.name.len() + value_len)
     }
 
     /// Pays for changing `count` records whose names and values have `len` bytes in all.
@@ -395,20 +395,29 @@ impl<'a> Evaluation<'a> {
     /// Emits the events that depend on what a change replaces. Every expired record is replaced or deleted exactly
     /// once, by a sweep or by a write, so this is the only source of `expired`.
     #[inline(never)]
-    fn notify_replaced(&mut self, key: Key<'_>, is_put: bool) -> Evaluated<()> {
-        let flags = self.settings.notifications;
-        if !flags.depend_on_old_records() {
+    fn notify_replaced(&mut self, key: Key<'_>, new_type: Option<ValueType>) -> Evaluated<()> {
+        let (flags, now_ms) = (self.settings.notifications, self.context.now_ms);
+        // A string may be written blindly. As in Redis, it then replaces expired fields without an event.
+        let reports_fields = matches!(new_type, None | Some(ValueType::Hash))
+            && (flags.include(EventClass::Hash) || flags.include(EventClass::Generic));
+        if !flags.depend_on_old_records() && !reports_fields {
             return Ok(());
         }
-        let was_visible = self.view.stored(key)?.map(|stored| stored.is_visible_at(self.context.now_ms));
+        let old = self.view.stored(key)?;
+        let is_new = new_type.is_some() && old.is_none_or(|old| !old.is_visible_at(now_ms));
+        let ending: &[_] = match old {
+            Some(old) if (1..=now_ms).contains(&old.expires_at_ms) => &[(EventClass::Expired, "expired")],
+            Some(old) if reports_fields && old.field_expiry().has_ended(now_ms) => {
+                &[(EventClass::Hash, "hexpired"), (EventClass::Generic, "del")]
+            }
+            _ => &[],
+        };
         // They precede the events that the command has emitted for this key before saving it.
         let is_own = |message: &&Message| matches!(message, Message::Event(event) if event.key.as_key() == key);
         let position = self.messages.len() - self.messages.iter().rev().take_while(is_own).count();
-        if is_put && was_visible != Some(true) && flags.include(EventClass::New) {
-            self.insert_event(position, "new", key);
-        }
-        if was_visible == Some(false) && flags.include(EventClass::Expired) {
-            self.insert_event(position, "expired", key);
+        let events = ending.iter().copied().chain(is_new.then_some((EventClass::New, "new")));
+        for (offset, (_, event)) in events.filter(|(class, _)| flags.include(*class)).enumerate() {
+            self.insert_event(position + offset, event, key);
         }
         Ok(())
     }

@@ -16,13 +16,15 @@ pub mod string;
 
 // Commands on several types, or on none.
 pub mod database;
+pub mod dump;
 pub mod keyspace;
 pub(super) mod publish;
 pub(super) mod row;
 pub mod sort;
 
-// Internal records: popped jobs and stored scripts.
+// Internal records: popped jobs, function libraries and stored scripts.
 pub mod delivery;
+pub mod library;
 pub(crate) mod script_index;
 
 // What families share.

@@ -11,6 +11,7 @@ use super::action::{Action, Command, Precondition, Transaction};
 use super::description::{Access, CostModel, Description, Footprint, Keys, Usage, WriteKind};
 use super::encoding::varint;
 use super::family::database::DatabaseCommand;
+use super::family::hash::{HashCommand, HashOperation};
 use super::family::keyspace::KeyspaceCommand;
 use super::family::string::StringCommand;
 use super::reply::CommandError;
@@ -168,7 +169,11 @@ impl Part {
         let kind = match action {
             Action::Database(DatabaseCommand::FlushAll) => WriteKind::LogOnly,
             Action::Keyspace(KeyspaceCommand::SetExpiry { .. })
-            | Action::String(StringCommand::ReadAndExpire { .. }) => WriteKind::Consume,
+            | Action::String(StringCommand::ReadAndExpire { .. })
+            | Action::Hash(HashCommand {
+                operation: HashOperation::SetExpiry { .. } | HashOperation::GetAndExpire { .. },
+                ..
+            }) => WriteKind::Consume,
             _ if effect.may_grow() => WriteKind::Add,
             _ => WriteKind::Remove,
         };

@@ -291,6 +291,9 @@ pub enum CommandError {
     /// A consumer group cannot be created again.
     #[error("Consumer Group name already exists")]
     GroupExists,
+    /// `RESTORE` without `REPLACE` has found its key.
+    #[error("Target key name already exists.")]
+    TargetExists,
     /// A read or a draft does not fit in this replica's memory. An ordered write never has this error.
     #[error(transparent)]
     OutOfMemory(OutOfMemory),
@@ -321,6 +324,7 @@ impl CommandError {
             CommandError::OverReservation { .. } => "DISKFULL",
             CommandError::NoGroup(_) => "NOGROUP",
             CommandError::GroupExists => "BUSYGROUP",
+            CommandError::TargetExists => "BUSYKEY",
             CommandError::Inactive => "CLUSTERDOWN",
             _ => "ERR",
         }

@@ -1,11 +1,12 @@
-//! Recognizes the RDB and AOF files of Redis and Valkey, which Skink neither reads nor writes, and says what to do.
+//! Recognizes the RDB and AOF files of Redis and Valkey, which Skink cannot use as its own, and says what to do.
 
 use std::path::Path;
 
 /// For a user who brings such a file.
-pub const IMPORT_ADVICE: &str = "Skink does not read RDB or AOF files: start a temporary Redis on them, for example \
-    with `redis-server --port 6390 --dir DIR --dbfilename dump.rdb` (for AOF, add `--appendonly yes`), and run `skink \
-    import --from redis://127.0.0.1:6390`. Load a file of plain RESP commands with `redis-cli --pipe`";
+pub const IMPORT_ADVICE: &str = "Skink does not run on RDB or AOF files: start a server on an empty directory, and load \
+    an RDB file with `skink import dump.rdb`. For AOF, start a temporary Redis on it, for example with `redis-server \
+    --port 6390 --dir DIR --appendonly yes`, and run `skink import --from redis://127.0.0.1:6390`. Load a file of plain \
+    RESP commands with `redis-cli --pipe`";
 
 /// For a user who asks for such a file.
 pub const EXPORT_ADVICE: &str = "Skink writes no RDB or AOF files: copy to Redis with `skink export --format resp | \

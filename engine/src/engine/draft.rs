@@ -9,6 +9,7 @@
 //! The batches in flight may execute while a draft is in use. That changes nothing that the draft reads from the store:
 //! each key that they write is either in its table, or refused.
 
+mod libraries;
 mod scripts;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,8 @@
 //! earliest       unmapped, until it is read     12:05   none   12:01
 //! ```
 //!
+//! The time of a hash is that of its first expiring field, if that is earlier than its own.
+//!
 //! A write only lowers its zone's time. The time may thus be that of a dead record, until a search reads the zone and
 //! corrects it. An expired key keeps its zone due until it is deleted, so a sweep that gets lost is repeated.
 //!
@@ -14,6 +16,8 @@
 use super::file::SegmentFile;
 use super::record::Record;
 use super::{Segment, SegmentGuard};
+use crate::command::family::hash::HashOperation;
+use crate::command::{Command, HashCommand, KeyspaceCommand};
 use crate::error::Fault;
 use crate::key::{KeyBuf, RECORD_ALIGN, RECORD_HEAD_LEN};
 use std::ops::Range;
@@ -26,14 +30,41 @@ const MAX_ZONES: usize = 1 << 20;
 const STEP_LEN: u64 = 256 << 10;
 /// Index lookups per lock acquisition: about 20 us of work.
 const LOOKUPS_PER_LOCK: usize = 64;
+/// The fields that the sweeps of one search remove, shared among its hashes.
+const FIELDS_PER_SEARCH: usize = 8192;
+/// The fewest fields that they may remove from each hash, and the most that one command removes.
+const MIN_SWEPT_FIELDS: usize = 8;
+const MAX_SWEPT_FIELDS: usize = 1024;
 
 /// What a search for expired keys has found so far.
 #[derive(Debug, Default)]
 pub struct ExpiredKeys {
     /// The keys, in any order.
     pub keys: Vec<KeyBuf>,
+    /// The hashes that have both expired and live fields.
+    pub hashes: Vec<KeyBuf>,
     /// The number of records that it has read.
     pub records_read: usize,
+}
+
+impl ExpiredKeys {
+    /// Returns the number of keys and hashes.
+    pub fn count(&self) -> usize {
+        self.keys.len() + self.hashes.len()
+    }
+
+    /// Returns the commands that remove them, and some of the expired fields. Each has one key, so that executing it
+    /// out of order does not depend on other keys. They may be lost, delayed or repeated.
+    pub fn into_sweeps(self) -> Vec<Command> {
+        let share = (FIELDS_PER_SEARCH / self.hashes.len().max(1)).max(MIN_SWEPT_FIELDS);
+        let operation = HashOperation::Sweep { limit: share.min(MAX_SWEPT_FIELDS) as u32 };
+        let of_key = |key: KeyBuf| Command::new(key.space, KeyspaceCommand::Sweep { keys: vec![key.name] });
+        let of_hash = |key: KeyBuf| {
+            let command = Command::new(key.space, HashCommand { key: key.name, operation: operation.clone() });
+            std::iter::repeat_n(command, share.div_ceil(MAX_SWEPT_FIELDS))
+        };
+        self.keys.into_iter().map(of_key).chain(self.hashes.into_iter().flat_map(of_hash)).collect()
+    }
 }
 
 /// The records with an expiry that start in one zone.
@@ -183,7 +214,7 @@ impl Segment {
     /// Returns the zone without the records that are both due and dead.
     fn search_zone(&self, file: &SegmentFile, zone: Zone, now_ms: u64, found: &mut ExpiredKeys) -> Result<Zone, Fault> {
         let (mut remaining, mut due) = (Zone::EMPTY, Vec::new());
-        read_expiring(file, &mut zone.offsets(), found, |record| match record.head.expires_at_ms {
+        read_expiring(file, &mut zone.offsets(), found, |record| match record.due_at_ms() {
             at_ms if at_ms > now_ms => remaining = remaining.merge(Zone::of(record.offset(), at_ms)),
             _ => due.push(record),
         })?;
@@ -191,8 +222,9 @@ impl Segment {
             let Some(guard) = self.lock_with(file) else { break };
             for record in records {
                 if guard.installed().is_newest(guard.installed().hash(record.key), record.pointer)? {
-                    remaining = remaining.merge(Zone::of(record.offset(), record.head.expires_at_ms));
-                    found.keys.push(record.key.to_buf());
+                    remaining = remaining.merge(Zone::of(record.offset(), record.due_at_ms()));
+                    let is_live = record.stored_unverified().is_some_and(|stored| stored.is_visible_at(now_ms));
+                    if is_live { &mut found.hashes } else { &mut found.keys }.push(record.key.to_buf());
                 }
             }
         }
@@ -213,8 +245,7 @@ impl Segment {
         drop(guard);
         let (mut offsets, mut expiries) = (start..end.min(start + STEP_LEN), Vec::new());
         file.load(offsets.clone());
-        let result =
-            read_expiring(&file, &mut offsets, found, |it| expiries.push((it.offset(), it.head.expires_at_ms)));
+        let result = read_expiring(&file, &mut offsets, found, |it| expiries.push((it.offset(), it.due_at_ms())));
         if let Some(mut guard) = self.lock_with(&file) {
             let map = &mut guard.installed_mut().expiry_map;
             expiries.into_iter().for_each(|(offset, at_ms)| map.note(offset, at_ms));
@@ -240,7 +271,7 @@ fn read_expiring<'f>(
         let record = file.record(offsets.start)?;
         offsets.start = record.end();
         found.records_read += 1;
-        if record.head.expires_at_ms != 0 {
+        if record.due_at_ms() != 0 {
             visit(record);
         }
     }

@@ -360,7 +360,7 @@ impl Installed {
             let write = |room: &mut [u8]| pointer = head.write(key.name, value, file, offset, room);
             if self.appender().overwrite(offset, head.record_len as usize, write) {
                 self.zone_map.note(offset, head.revision.instance());
-                self.expiry_map.note(offset, head.expires_at_ms);
+                self.expiry_map.note(offset, head.due_at_ms(value));
                 self.count_overwritten(offset, key.space, Contribution::of(old, hash), Contribution::of(&head, hash));
                 self.set_newest(hash, Some((*found, *old_pointer)), pointer);
                 return Ok(());
@@ -371,7 +371,7 @@ impl Installed {
         let write = |room: &mut [u8]| pointer = head.write(key.name, value, file, offset, room);
         self.appender().append(head.record_len as usize, write);
         self.zone_map.note(offset, head.revision.instance());
-        self.expiry_map.note(offset, head.expires_at_ms);
+        self.expiry_map.note(offset, head.due_at_ms(value));
         self.point_to(hash, previous, &head, pointer);
         Ok(())
     }
@@ -404,6 +404,7 @@ impl Installed {
         let record = self.record(offset)?;
         self.stored_of(&record)?;
         let (head, pointer, end, hash) = (record.head, record.pointer, record.end(), self.hash(record.key));
+        let due_at_ms = record.due_at_ms();
         if hash.segment(self.place.segments) != self.id {
             return Err(self.damaged(offset, "record key belongs to another segment"));
         }
@@ -411,7 +412,7 @@ impl Installed {
         if found.is_none() && head.previous != Pointer::NONE {
             return Err(self.damaged(offset, "record does not point to its key's previous version"));
         }
-        self.expiry_map.note(offset, head.expires_at_ms);
+        self.expiry_map.note(offset, due_at_ms);
         if counts {
             let old = |found| self.follow(head.previous).map(|old| (found, old.pointer, old.head));
             self.point_to(hash, found.map(old).transpose()?, &head, pointer);

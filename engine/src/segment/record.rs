@@ -12,7 +12,8 @@
 //! | 24 | 4 | value_checksum | of the value alone |
 //! | 28 | 1 | space | |
 //! | 29 | 1 | has_nodes | 1 for the head of a collection with nodes, otherwise 0 |
-//! | 30 | 2 | reserved | 0 |
+//! | 30 | 1 | has_field_expiry | 1 for the head of a hash with fields that expire, otherwise 0 |
+//! | 31 | 1 | reserved | 0 |
 //! | 32 | 8 | revision | of the command that wrote the record |
 //! | 40 | 8 | expires_at_ms | 0 for never |
 //! | 48 | | key, value, zeros | |
@@ -28,8 +29,7 @@
 //! A write that never reached the disk can leave an older record at the right place: the version before an update in
 //! place, or one from before a crash. Whatever points to a record therefore also holds a part of its checksum.
 
-use crate::command::MAX_KEY_LEN;
-use crate::command::Stored;
+use crate::command::{FieldExpiry, Head, MAX_KEY_LEN, Stored};
 use crate::key::{FileId, Key, RECORD_ALIGN, RECORD_HEAD_LEN, Space, ValueType, record_len};
 use crate::position::Revision;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -92,6 +92,8 @@ pub struct RecordHead {
     pub space: Space,
     /// Whether the value names a tree. This keeps the totals from depending on values.
     pub has_nodes: bool,
+    /// Whether the value is a hash with fields that expire.
+    pub has_field_expiry: bool,
     /// Total length in bytes, including padding.
     pub record_len: u32,
     /// The previous version, or [`Pointer::NONE`].
@@ -129,7 +131,8 @@ impl RecordHead {
             kind,
             value_type: content.value_type,
             space,
-            has_nodes: crate::command::Head::has_nodes(content.value_type, value),
+            has_nodes: Head::has_nodes(content.value_type, value),
+            has_field_expiry: Head::has_field_expiry(content.value_type, value),
             record_len: record_len(key.len(), value.len()) as u32,
             previous: Pointer::NONE,
             key_len: key.len() as u16,
@@ -152,6 +155,7 @@ impl RecordHead {
             value_type: ValueType::from_number(bytes[17])?,
             space: Space::try_from(bytes[28]).ok()?,
             has_nodes: bytes[29] != 0,
+            has_field_expiry: bytes[30] != 0,
             record_len: u32_at(bytes, 4),
             previous: Pointer(u64_at(bytes, 8)),
             key_len: u16::from_le_bytes([bytes[18], bytes[19]]),
@@ -190,7 +194,7 @@ impl RecordHead {
         head[18..20].copy_from_slice(&self.key_len.to_le_bytes());
         head[20..24].copy_from_slice(&self.value_len.to_le_bytes());
         head[24..28].copy_from_slice(&self.value_checksum.to_le_bytes());
-        head[28..32].copy_from_slice(&[self.space.get(), self.has_nodes.into(), 0, 0]);
+        head[28..32].copy_from_slice(&[self.space.get(), self.has_nodes.into(), self.has_field_expiry.into(), 0]);
         head[32..40].copy_from_slice(&self.revision.get().to_le_bytes());
         head[40..48].copy_from_slice(&self.expires_at_ms.to_le_bytes());
         let (key_space, rest) = rest.split_at_mut(key.len());
@@ -219,6 +223,16 @@ impl RecordHead {
         content[24..28].copy_from_slice(&self.value_checksum.to_le_bytes());
         content[28..].copy_from_slice(&self.value_len.to_le_bytes());
         xxh3_64(&content)
+    }
+
+    /// Returns when the key or the first of its fields expires, in Unix milliseconds; 0 for never.
+    #[inline]
+    pub fn due_at_ms(&self, value: &[u8]) -> u64 {
+        if !self.has_field_expiry {
+            return self.expires_at_ms;
+        }
+        let times = [self.expires_at_ms, FieldExpiry::of(self.value_type, value).first_ms];
+        times.into_iter().filter(|at_ms| *at_ms != 0).min().unwrap_or(0)
     }
 
     /// Returns the offset of the value within the record.
@@ -380,6 +394,12 @@ impl<'a> Record<'a> {
     pub fn stored_unverified(&self) -> Option<Stored<'a>> {
         let RecordHead { kind, value_type, revision, expires_at_ms, .. } = self.head;
         (kind == Kind::Put).then_some(Stored { value_type, value: self.unchecked_value(), revision, expires_at_ms })
+    }
+
+    /// Like [`RecordHead::due_at_ms`]. The value is not verified, so this may only select candidates for a sweep.
+    #[inline]
+    pub fn due_at_ms(&self) -> u64 {
+        self.head.due_at_ms(self.unchecked_value())
     }
 
     /// Returns the offset of the next record.

@@ -12,7 +12,7 @@ pub struct Totals {
     pub live_records: u64,
     /// Size of their records in bytes, including padding.
     pub live_bytes: u64,
-    /// Number of keys with an expiry time.
+    /// Number of keys that have an expiry time, or a field with one.
     pub expiring_records: u64,
     /// Order-independent sum of the live records' content hashes; equal on all replicas.
     pub digest: u64,
@@ -46,11 +46,12 @@ impl Totals {
         let keys = i32::from(new.is_live) - i32::from(old.is_live);
         let expiring = i32::from(new.expires) - i32::from(old.expires);
         let trees = i32::from(new.has_nodes) - i32::from(old.has_nodes);
+        let sweepable = i32::from(new.needs_sweep) - i32::from(old.needs_sweep);
         // Most overwrites change no count.
-        if keys != 0 || expiring != 0 || trees != 0 {
+        if keys != 0 || expiring != 0 || trees != 0 || sweepable != 0 {
             self.spaces.trees = self.spaces.trees.wrapping_add_signed(trees);
             self.live_records = self.live_records.wrapping_add_signed(keys.into());
-            self.expiring_records = self.expiring_records.wrapping_add_signed(expiring.into());
+            self.expiring_records = self.expiring_records.wrapping_add_signed(sweepable.into());
             let count = &mut self.spaces.each[space.index()];
             count.keys = count.keys.wrapping_add_signed(keys);
             count.expiring = count.expiring.wrapping_add_signed(expiring);
@@ -71,6 +72,8 @@ pub(super) struct Contribution {
     bytes: u32,
     is_live: bool,
     expires: bool,
+    /// Whether the key or any of its fields expires.
+    needs_sweep: bool,
     has_nodes: bool,
 }
 
@@ -84,6 +87,7 @@ impl Contribution {
                 bytes: head.record_len,
                 is_live: true,
                 expires: head.expires_at_ms != 0,
+                needs_sweep: head.expires_at_ms != 0 || head.has_field_expiry,
                 has_nodes: head.has_nodes,
             },
         }

@@ -101,7 +101,7 @@ impl Store {
         guard.reserve(record_len(key.name.len(), put.value.len()))?;
         let content = Content { value: Some(&put.value), value_type: ValueType::String, revision, expires_at_ms };
         let result = guard.append(hash, key, &content, Absent::Skip);
-        self.changes.record_name(key.space, &put.key);
+        self.changes.record_name(key.space, &put.key, revision);
         result.map(|()| true)
     }
 
@@ -503,7 +503,7 @@ impl Store {
             if let Err(fault) = locked.guard_mut(hash).append(hash, key.as_key(), &content, absent) {
                 result = result.and(Err(fault));
             }
-            self.changes.record(key);
+            self.changes.record(key, revision);
         }
         drop(locked);
         if matches!(effects, [Effect::Flush, ..]) {

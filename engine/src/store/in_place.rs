@@ -135,7 +135,7 @@ impl Store {
         for Lent { loan, place: TreeInUse { hash, resident, .. } } in view.lent {
             if loan.state() != LoanState::Unchanged {
                 loan.commit(revision);
-                self.changes.record(resident.tree.borrow().owner());
+                self.changes.record(resident.tree.borrow().owner(), revision);
             } else if let Some(expires_at_ms) = effects.iter().find_map(|effect| loan.expiry_set_by(effect)) {
                 self.lock_segment_of(*hash)?.release(loan.commit_expiry(revision, expires_at_ms));
             }

@@ -9,6 +9,7 @@ mod bitmap;
 mod collection;
 mod database;
 mod delivery;
+mod dump;
 mod geo;
 mod hash;
 mod hyperloglog;
@@ -33,8 +34,8 @@ use crate::command::family::list::ListOperation;
 use crate::command::family::set::SetOperation;
 use crate::command::family::stream::{StreamCommand, StreamOperation};
 use crate::command::{
-    Action, Command, CommandError, Condition, Context, DatabaseCommand, Entry, Expiry, HashCommand, ListCommand,
-    MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, Settings, StringCommand,
+    Action, Command, CommandError, Condition, Context, DatabaseCommand, DumpCommand, Entry, Expiry, HashCommand,
+    ListCommand, MAX_KEY_LEN, MAX_KEYS_PER_COMMAND, Range, RangeQuery, Reply, SetCommand, Settings, StringCommand,
 };
 use crate::key::{Key, KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -116,6 +117,7 @@ impl Model {
             Action::HyperLogLog(command) => execution.hyperloglog(command),
             Action::Hash(command) => execution.hash(command),
             Action::Row(command) => execution.row(command),
+            Action::Dump(command) => execution.dump(command),
             Action::List(command) => execution.lists(command),
             Action::Delivery(command) => execution.delivery(command),
             Action::Set(command) => execution.sets(command),
@@ -149,7 +151,9 @@ impl Model {
         let (mut copy, context) = (self.clone(), Context { revision: Revision::ZERO, now_ms, max_value_len: 0 });
         let keys = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX)).into();
         let contents = self.visible(database, now_ms).map(|(name, record)| read_all(name.clone(), record.value_type));
-        let reads = [keys].into_iter().chain(contents).map(|action| Command::new(database, action));
+        let hashes = self.visible(database, now_ms).filter(|(_, record)| record.value_type == ValueType::Hash);
+        let expiries = hashes.map(|(name, record)| hash::read_expiries(name.clone(), record).into());
+        let reads = [keys].into_iter().chain(contents).chain(expiries).map(|action| Command::new(database, action));
         reads.map(|command| (command.clone(), copy.execute(&command, context))).collect()
     }
 }
@@ -166,17 +170,25 @@ pub fn read_all(key: Bytes, value_type: ValueType) -> Action {
     }
 }
 
-/// Returns what a range read shows of one of the model's records.
-pub fn entry(name: &Bytes, record: &Record, with_value: bool) -> Entry {
+/// Returns what a range read shows of one of the model's records at `now_ms`.
+pub fn entry(name: &Bytes, record: &Record, with_value: bool, now_ms: u64) -> Entry {
     let mut version = record.version();
     if !with_value || record.value_type != ValueType::String {
         version.value.clear();
     }
-    Entry { key: name.clone(), version, value_type: record.value_type, size: collection::size(record) }
+    let size = collection::size(record) - hash::expired_fields(record, now_ms);
+    Entry { key: name.clone(), version, value_type: record.value_type, size }
 }
 
 fn is_visible(record: &Record, now_ms: u64) -> bool {
-    record.expires_at_ms == 0 || record.expires_at_ms > now_ms
+    let has_live_fields =
+        record.value_type != ValueType::Hash || hash::expired_fields(record, now_ms) < collection::size(record);
+    (record.expires_at_ms == 0 || record.expires_at_ms > now_ms) && has_live_fields
+}
+
+/// Returns whether a record is unchanged since a revision. The expiry of a field is a change.
+fn has_revision(record: &Record, revision: Revision, now_ms: u64) -> bool {
+    record.revision == revision && hash::expired_fields(record, now_ms) == 0
 }
 
 /// Returns whether a reply agrees with the model's.
@@ -250,6 +262,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::Row(command) => vec![&command.key],
+        Action::Dump(DumpCommand::Dump { key } | DumpCommand::Restore { key, .. }) => vec![key],
         Action::List(command) => list::names(command),
         Action::Delivery(command) => delivery::names(command),
         Action::Set(command) => set::names(command),
@@ -334,7 +347,9 @@ impl Execution<'_> {
         let holds = match condition {
             Condition::ValueIs(value) => self.get_string(name)?.is_some_and(|record| record.value == value),
             Condition::ValueIsNot(value) => self.get_string(name)?.is_none_or(|record| record.value != value),
-            Condition::RevisionIs(wanted) => revision == Some(*wanted),
+            Condition::RevisionIs(wanted) => {
+                self.get(name).is_some_and(|record| has_revision(&record, *wanted, self.context.now_ms))
+            }
         };
         Ok((!holds).then_some(CommandError::ConditionFailed { revision }))
     }

@@ -7,6 +7,7 @@ mod bitmap;
 mod collection;
 mod database;
 mod delivery;
+mod dump;
 mod geo;
 mod hash;
 mod hyperloglog;
@@ -144,6 +145,7 @@ pub fn single_command() -> BoxedStrategy<Command> {
         6 => in_database(keyspace::write()),
         2 => in_database(keyspace::read()),
         2 => in_database(bitmap::write()),
+        1 => in_database(dump::command()),
         2 => in_database(bitmap::read()),
         2 => in_database(hyperloglog::command()),
         1 => in_database(database::write()),

@@ -47,3 +47,12 @@ mod standalone;
 mod takeover;
 mod upgrade;
 mod wide_writes;
+
+use skink_engine::command::Command;
+use skink_engine::engine::ExpiredKeys;
+use skink_engine::key::KeyBuf;
+
+/// Returns the commands that sweep these keys of database 0.
+fn sweeps(keys: impl IntoIterator<Item = impl Into<KeyBuf>>) -> Vec<Command> {
+    ExpiredKeys { keys: keys.into_iter().map(Into::into).collect(), ..ExpiredKeys::default() }.into_sweeps()
+}

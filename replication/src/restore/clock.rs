@@ -1,11 +1,15 @@
 //! Resets the ordered time of a restored state, after a wrong clock has pushed it into the future.
 //!
-//! Keys that had expired by the old ordered time are deleted first, or they would become visible again. The result
-//! depends on this machine's clock only with [`DeadlineShift::KeepTimeToLive`].
+//! Keys and hash fields that had expired by the old ordered time are deleted first, or they would become visible
+//! again. The result depends on this machine's clock only with [`DeadlineShift::KeepTimeToLive`].
 
-use skink_engine::engine::{Among, Engine, Found, Interrupt, Version};
+use skink_engine::command::family::collection::MemberScan;
+use skink_engine::command::family::hash::HashOperation;
+use skink_engine::command::family::keyspace::{ExpiryRule, TimeForm};
+use skink_engine::command::{Command, Context, Expiry, HIGHEST_MAX_VALUE_LEN, HashCommand, Item, Reply, Stored};
+use skink_engine::engine::{Among, Engine, Found, Interrupt, Store, Version};
 use skink_engine::error::Fault;
-use skink_engine::key::SegmentId;
+use skink_engine::key::{KeyBuf, SegmentId};
 use skink_engine::position::Instance;
 use std::sync::Arc;
 
@@ -13,6 +17,8 @@ use std::sync::Arc;
 pub(super) const RESET_TIME_MS: u64 = 0;
 /// Keys and bytes that are read from a segment at a time.
 const CHUNK: (usize, usize) = (4096, 16 << 20);
+/// The fields that are read from a hash at a time.
+const FIELDS_PER_STEP: u32 = 1024;
 
 /// What happens to the deadlines of the keys that have not expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,13 +97,17 @@ impl ClockReset {
             let (before, mut from) = (engine.store().pin(instance, time_ms), 0);
             while let Ok(digest) = u32::try_from(from) {
                 interrupt.check()?;
-                let (mut expired, mut shifted) = (Vec::new(), Vec::new());
+                let (mut expired, mut shifted, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
                 let mut visit = |_, _, found: Found<'_>| match found {
-                    Found::Version(Version { expires_at_ms: 0, .. }) | Found::Removed(_) | Found::Unread => {}
-                    Found::Version(version) if version.expires_at_ms <= time_ms => {
+                    Found::Removed(_) | Found::Unread => {}
+                    Found::Version(version) if !stored(&version).is_visible_at(time_ms) => {
                         expired.push(version.key.to_buf());
                     }
                     Found::Version(version) => {
+                        hashes.extend(stored(&version).field_expiry().is_set().then(|| version.key.to_buf()));
+                        if version.expires_at_ms == 0 {
+                            return;
+                        }
                         let deadline_ms = shift(version.expires_at_ms, shift_ms);
                         report.count(deadline_ms, now_ms);
                         if shift_ms != 0 {
@@ -122,11 +132,61 @@ impl ClockReset {
                         expires_at_ms,
                     })?;
                 }
+                for hash in hashes {
+                    interrupt.check()?;
+                    reset_fields(engine.store(), &hash, instance, time_ms, shift_ms)?;
+                }
             }
             drop(before);
             while engine.maintenance().maintain(&|_| ())? {}
         }
         Ok(report)
+    }
+}
+
+fn stored<'a>(version: &Version<'a>) -> Stored<'a> {
+    let Version { value_type, value, revision, expires_at_ms, .. } = *version;
+    Stored { value_type, value, revision, expires_at_ms }
+}
+
+/// Deletes the fields of a hash that have expired at `time_ms`, and shifts the deadlines of the others.
+fn reset_fields(store: &Store, key: &KeyBuf, instance: Instance, time_ms: u64, shift_ms: i64) -> Result<(), Fault> {
+    // At this time nothing has expired, so a deadline that moves into the past deletes nothing yet.
+    let context = Context { revision: instance.revision(0), now_ms: 0, max_value_len: HIGHEST_MAX_VALUE_LEN };
+    let run = |operation| match store
+        .execute(&Command::new(key.space, HashCommand { key: key.name.clone(), operation }), context)?
+    {
+        Reply::Failed(error) => Err(Fault::Bug(format!("cannot reset the expiry of fields: {error}"))),
+        reply => Ok(reply),
+    };
+    let mut cursor = 0;
+    loop {
+        let scan = MemberScan { cursor, limit: FIELDS_PER_STEP, pattern: None, error: None };
+        let Reply::Array(step) = run(HashOperation::ScanFields(scan))? else { unreachable!("a scan returns an array") };
+        let [Reply::Bytes(next), Reply::Sequence(names)] = &step[..] else { unreachable!("a scan has two results") };
+        for item in names.items() {
+            let Item::Bytes(name) = item else { continue };
+            let fields = vec![name.to_vec().into()];
+            let Reply::Sequence(times) =
+                run(HashOperation::TimeToLive { fields: fields.clone(), form: TimeForm::AtMs })?
+            else {
+                continue;
+            };
+            match times.items().next() {
+                Some(Item::Integer(at_ms @ 1..)) if at_ms.unsigned_abs() <= time_ms => {
+                    run(HashOperation::Delete { fields })?;
+                }
+                Some(Item::Integer(at_ms @ 1..)) if shift_ms != 0 => {
+                    let expiry = Expiry::AtMs(shift(at_ms.unsigned_abs(), shift_ms).cast_signed());
+                    run(HashOperation::SetExpiry { fields, expiry, rule: ExpiryRule::Always })?;
+                }
+                _ => {}
+            }
+        }
+        cursor = String::from_utf8_lossy(next).parse().unwrap_or(0);
+        if cursor == 0 {
+            return Ok(());
+        }
     }
 }
 

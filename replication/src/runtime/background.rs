@@ -465,7 +465,7 @@ impl Worker {
     /// Sweeps the expired keys that commands have met, ahead of any backlog of the [`Sweeper`].
     fn sweep_read_keys(&self) -> Result<(), Fault> {
         let engine = &self.shared.engine;
-        sweeper::propose(&self.shared, &engine.store().take_expired_reads(engine.environment().clock.now_ms())?);
+        sweeper::propose(&self.shared, engine.store().take_expired_reads(engine.environment().clock.now_ms())?);
         Ok(())
     }
 }

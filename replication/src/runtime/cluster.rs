@@ -349,7 +349,7 @@ impl Runner {
             Job::Pin(reply) => reply(self.shared.engine.store().pin(self.node.executed(), self.node.time_ms())),
             // The next search finds the same keys again.
             Job::Sweep(_) | Job::Reap(..) if !self.shared.admission.allows_cleanup() => {}
-            Job::Sweep(keys) => self.node.sweep(keys),
+            Job::Sweep(sweeps) => self.node.sweep(sweeps),
             Job::Reap(commands, reply) => self.node.propose_cleanup(commands, Some(reply)),
             Job::Damaged(fault) => self.node.on_corruption(fault),
             Job::Verified => {

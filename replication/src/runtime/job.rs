@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use skink_engine::command::Command;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyBuf;
 use std::sync::OnceLock;
 use std::thread::Thread;
 
@@ -118,7 +117,7 @@ pub(super) enum Job {
     Current(ReadBatch),
     /// A checkpoint received from another replica has been verified.
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
-    Sweep(Vec<KeyBuf>),
+    Sweep(Vec<Command>),
     Reap(Vec<Command>, BatchReply),
     /// A read or a background task found corruption.
     Damaged(Fault),

@@ -47,6 +47,15 @@ impl Usage {
     }
 }
 
+/// What `CLIENT LIST` shows of a connection's `CLIENT TRACKING`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TrackingState {
+    /// The ID to which it redirects, or 0 for none. `None` if tracking is off.
+    pub(crate) redirect: Option<u64>,
+    pub(crate) is_broadcast: bool,
+    pub(crate) is_redirect_broken: bool,
+}
+
 #[derive(Clone)]
 struct Details {
     /// `None` until the client has authenticated.
@@ -54,6 +63,7 @@ struct Details {
     name: Bytes,
     library_name: Bytes,
     library_version: Bytes,
+    tracking: TrackingState,
     usage: Usage,
 }
 
@@ -77,6 +87,9 @@ pub(crate) struct Client {
     /// The connection's task waits for this.
     killed: Signal,
     is_dismissed: AtomicBool,
+    /// Whether the tracker has something for the connection, and whether that has left it for good.
+    has_invalidation: AtomicBool,
+    has_left_tracker: AtomicBool,
 }
 
 fn label(text: &[u8]) -> Bytes {
@@ -140,6 +153,31 @@ impl Client {
         self.is_dismissed.load(Ordering::Relaxed) && self.is_dismissed.swap(false, Ordering::Relaxed)
     }
 
+    pub(crate) fn set_tracking(&self, tracking: TrackingState) {
+        self.details.lock().tracking = tracking;
+    }
+
+    /// Wakes the connection, so that it asks the tracker for invalidations.
+    pub(super) fn notify_invalidation(&self) {
+        self.has_invalidation.store(true, Ordering::Relaxed);
+        self.killed.wake();
+    }
+
+    /// Returns whether [`Client::notify_invalidation`] was called since the last time.
+    #[inline]
+    pub(crate) fn take_invalidation_notice(&self) -> bool {
+        self.has_invalidation.load(Ordering::Relaxed) && self.has_invalidation.swap(false, Ordering::Relaxed)
+    }
+
+    /// The tracker calls this and the next method under its lock.
+    pub(super) fn leave_tracker(&self) {
+        self.has_left_tracker.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_left_tracker(&self) -> bool {
+        self.has_left_tracker.load(Ordering::Relaxed)
+    }
+
     /// Completes after [`Client::kill`], and wakes the task after [`Client::dismiss`]. Only the connection's task may
     /// wait for this.
     pub(crate) async fn killed(&self) {
@@ -159,6 +197,9 @@ impl Client {
             (usage.client_type() == ClientType::Subscriber, 'P'),
             (usage.queued.is_some(), 'x'),
             (usage.is_blocked, 'b'),
+            (details.tracking.redirect.is_some(), 't'),
+            (details.tracking.is_redirect_broken, 'R'),
+            (details.tracking.is_broadcast, 'B'),
             (usage.stale_reads, 'r'),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
@@ -167,7 +208,9 @@ impl Client {
              flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} \
              qbuf={input_bytes} qbuf-free=0 argv-mem=0 \
              multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 oll=0 omem={output_bytes} tot-mem={total} events={events} \
-             cmd={command} user={user} redir=-1 resp={protocol} lib-name={library_name} lib-ver={library_version}\n",
+             cmd={command} user={user} redir={redirect} resp={protocol} lib-name={library_name} \
+             lib-ver={library_version}\n",
+            redirect = details.tracking.redirect.map_or(-1, u64::cast_signed),
             db = usage.database,
             age = self.connected_at.elapsed().as_secs(),
             idle = usage.active_at.elapsed().as_secs(),
@@ -252,15 +295,18 @@ impl Clients {
             subscriptions: [0; 3],
         };
         let [name, library_name, library_version] = [const { Bytes::new() }; 3];
+        let tracking = TrackingState::default();
         let client = Arc::new(Client {
             id: self.last_id.fetch_add(1, Ordering::Relaxed) + 1,
             address: socket.peer_addr().map(text).unwrap_or_default(),
             local_address: socket.local_addr().map(text).unwrap_or_default(),
             descriptor: socket.as_raw_fd(),
             connected_at: now,
-            details: Mutex::new(Details { user: None, name, library_name, library_version, usage }),
+            details: Mutex::new(Details { user: None, name, library_name, library_version, tracking, usage }),
             killed: Signal::default(),
             is_dismissed: AtomicBool::new(false),
+            has_invalidation: AtomicBool::new(false),
+            has_left_tracker: AtomicBool::new(false),
         });
         self.open.lock().insert(client.id, Arc::clone(&client));
         Registration { clients: Arc::clone(self), client }
@@ -268,6 +314,16 @@ impl Clients {
 
     fn all(&self) -> Vec<Arc<Client>> {
         self.open.lock().values().filter(|client| !client.is_killed()).cloned().collect()
+    }
+
+    /// Returns the open connection with this ID.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.open.lock().get(&id).cloned()
+    }
+
+    /// Returns the number of connections that have turned tracking on.
+    pub(crate) fn tracking_count(&self) -> usize {
+        self.all().iter().filter(|client| client.details.lock().tracking.redirect.is_some()).count()
     }
 
     /// Returns the connections that match the filter that `caller` sent, by ascending ID.

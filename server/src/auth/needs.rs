@@ -80,6 +80,11 @@ impl<'a> Needs<'a> {
         Needs::default().and_read_all_keys()
     }
 
+    /// Needs read access to one key, and no command.
+    pub(crate) fn read_key(name: &'a [u8]) -> Needs<'a> {
+        Needs { keys: smallvec::smallvec![(Keys::One(name), KeyAccess::READ)], ..Needs::default() }
+    }
+
     /// Returns the needs of a command without regard to its arguments.
     pub(crate) fn of_spec(spec: &CommandSpec) -> Needs<'a> {
         if spec.flags.has(Flags::NO_AUTH) || spec.flags.has(Flags::ANY_USER) {

@@ -15,6 +15,7 @@ use crate::auth::denials::Denial;
 use crate::discovery::slot_check::{Slots, Violation};
 use crate::gate::{Arrival, Caller, Origin, Placement, Rejection};
 use crate::observability::queries::CLUSTER_DISABLED;
+use crate::redis::TrackingRequest;
 use crate::redis::{
     self, CommandSpec, ConnectionRequest, InMulti, LocalRequest, Request, RequestError, ScriptRequest, Shape, WaitsFor,
     table,
@@ -22,8 +23,10 @@ use crate::redis::{
 use crate::resp::Arguments;
 use crate::script::call::{Body, Step};
 use bytes::Bytes;
+use skink_engine::command::Footprint;
 use skink_engine::command::Plan;
 use skink_engine::key::Space;
+use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::fmt::Display;
 
 impl Connection {
@@ -52,6 +55,9 @@ impl Connection {
         }
         if let Some(arguments) = monitored {
             self.context.server.feed.push(database, self.client.address(), spec, &arguments);
+        }
+        if self.tracking.is_on() {
+            self.follow_caching_mark(spec, &arrival.request, is_queued);
         }
         match (arrival.request, queued_len) {
             (request, Some(len)) => match self.transaction.queue(&self.context.server, spec, request, len) {
@@ -160,9 +166,14 @@ impl Connection {
         if !self.pipeline.is_drained() && self.pipeline.has_unanswered(self.waits_for(&request)) {
             return self.pipeline.defer(request);
         }
+        if self.tracking.is_on() {
+            self.track_request(&request);
+        }
         match request {
             Request::Execute { command, shape: Shape::Blocking(sources) } => self.block(command, *sources),
-            Request::Execute { command, .. } if self.pipeline.has_script_calls() => {
+            Request::Execute { command, shape }
+                if self.pipeline.has_script_calls() || self.needs_revision(&command, &shape) =>
+            {
                 self.router().call(Body::One(Step::Command(command.into_command())), Vec::new())
             }
             Request::Execute { command, shape } => self.router().execute(command, shape, None),
@@ -181,6 +192,9 @@ impl Connection {
     fn waits_for(&self, request: &Request<Plan>) -> WaitsFor {
         match request {
             Request::Execute { command, shape: Shape::Plain } if self.joins_scripts(command) => WaitsFor::Commands,
+            Request::Execute { command, shape } if self.needs_revision(command, shape) => WaitsFor::Commands,
+            // It may become a script call.
+            Request::Connection(ConnectionRequest::Exec, _) if self.tracking.skips_own_writes() => WaitsFor::Everything,
             Request::Connection(ConnectionRequest::Exec, WaitsFor::Contents) => {
                 self.transaction.waits_for(&self.watches)
             }
@@ -189,6 +203,57 @@ impl Connection {
             Request::Script { request: ScriptRequest::Kill, .. } => WaitsFor::Everything,
             _ => request.waits_for(),
         }
+    }
+
+    /// Lets `CLIENT CACHING` apply to the next request other than `CLIENT`, or to a whole transaction.
+    #[cold]
+    fn follow_caching_mark(
+        &mut self,
+        spec: &CommandSpec,
+        request: &Result<Request<Plan>, RequestError>,
+        is_queued: bool,
+    ) {
+        // In a transaction, tracking too many keys is safe, and tracking too few is not.
+        if let (true, Ok(Request::Connection(ConnectionRequest::Tracking(TrackingRequest::Caching(true)), _))) =
+            (is_queued, request)
+        {
+            self.tracking.mark_next(true);
+        }
+        let is_in_transaction = self.transaction.is_open() && spec.rules.in_multi != InMulti::Ends;
+        self.tracking.begin_request(is_in_transaction || spec.name == "multi" || spec.is_named_by("client"));
+    }
+
+    #[cold]
+    fn track_request(&mut self, request: &Request<Plan>) {
+        if self.pipeline.is_idle() {
+            self.tracking.settle();
+        }
+        match request {
+            // No client caches the reply to a blocking command, and invalidations must not wait for it.
+            Request::Execute { shape: Shape::Blocking(_), .. } | Request::Connection(..) => {}
+            Request::Execute { command, .. } => self.track(Some(command)),
+            Request::Script { .. } => self.track(None),
+        }
+    }
+
+    /// Tracks the reads of a request that starts now. `plan` is its command, unless it is a script call.
+    pub(super) fn track(&mut self, plan: Option<&Plan>) {
+        self.scripts.set_report(self.tracking.start(plan));
+    }
+
+    /// Returns whether a write becomes a script call for the sake of `NOLOOP`.
+    #[inline]
+    fn needs_revision(&self, plan: &Plan, shape: &Shape) -> bool {
+        self.tracking.skips_own_writes() && *shape == Shape::Plain && !plan.is_read_only() && self.can_be_call(plan)
+    }
+
+    /// Returns whether a command has the same outcome in a script call.
+    pub(super) fn can_be_call(&self, plan: &Plan) -> bool {
+        plan.footprint() == Footprint::Keys
+            && plan.size() < MAX_CALL_LEN / 2
+            && plan.command().message().is_none()
+            && !plan.command().is_transaction()
+            && !self.context.server.redelivery.covers(plan.command())
     }
 
     /// Returns whether a command becomes a script call, instead of waiting for the scripts before it.

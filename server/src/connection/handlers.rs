@@ -12,6 +12,7 @@ use super::pipeline::input::OUT_OF_REQUEST_MEMORY;
 use super::pipeline::operation::OperationResult;
 use super::session::local::{Changes, Local};
 use super::session::pubsub::{self, Preparation, Prepared};
+use super::session::tracking::{NO_SUCH_TARGET, Target};
 use super::session::{Session, hello};
 use super::{Connection, admin};
 use crate::activity::blocking::waiter::WaiterStep;
@@ -24,12 +25,15 @@ use crate::redis::{
     self, ClientFilter, ConnectionRequest, Hello, LocalRequest, PubSubRequest, Request, ServerQuery, Shape, Sources,
     StatementReply, WaitsFor,
 };
+use crate::redis::{TrackingOptions, TrackingRequest};
 use crate::resp::{Frame, ProtocolVersion};
+use crate::script::call::Report;
 use crate::script::call::Step;
 use crate::statement::{SearchOutput, Statement};
 use bytes::Bytes;
 use skink_engine::command::{Access, Action, DatabaseCommand, Plan};
 use skink_replication::batch::WriteError;
+use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::sync::Arc;
 
 impl Connection {
@@ -43,6 +47,7 @@ impl Connection {
             R::Export(request) => export::execute(request, &mut self.export, &self.context, pipeline),
             R::Backup(request) => backup::execute(request, &mut self.backup, server, self.socket.client, pipeline),
             R::Hello(hello) => self.hello(&hello),
+            R::Tracking(request) => self.change_tracking(request),
             R::Reset => self.reset(),
             R::Quit => {
                 pipeline.ok();
@@ -194,9 +199,18 @@ impl Connection {
         if matches!(request, LocalRequest::ClientInfo | LocalRequest::ClientList(_)) {
             self.publish_usage();
         }
-        let Connection { context, client, session, auth, subscriptions, socket, .. } = self;
-        Local { server: &context.server, client, local_ip: socket.local, session, auth, subscriptions, prepared }
-            .answer(request, changes)
+        let Connection { context, client, session, auth, subscriptions, tracking, socket, .. } = self;
+        Local {
+            server: &context.server,
+            client,
+            local_ip: socket.local,
+            session,
+            auth,
+            subscriptions,
+            tracking,
+            prepared,
+        }
+        .answer(request, changes)
     }
 
     pub(super) fn apply(&mut self, changes: Changes) {
@@ -218,7 +232,7 @@ impl Connection {
             self.record_denial(&denial);
             return self.abort_exec(self.auth.explain(&denial));
         }
-        let has_scripts = self.transaction.has_scripts();
+        let has_scripts = self.transaction.has_scripts() || self.needs_revision_of_transaction();
         let Some((queued, watched)) = self.transaction.exec(&mut self.watches, &mut self.pipeline) else { return };
         let mut changes = None;
         let entries = transaction::resolve(queued, |request| {
@@ -232,6 +246,7 @@ impl Connection {
                 Request::Connection(..) => unreachable!("local requests are answered"),
             });
             let body = scripts::exec_body(steps, self.pipeline.output().version());
+            self.track(None);
             return self.router().call(body, watched);
         }
         let commands = entries.into_iter().map(|entry| match entry? {
@@ -240,6 +255,7 @@ impl Connection {
         });
         let (plan, shape) =
             redis::transaction(commands.collect(), watched, self.context.server.replica.engine().store().seed());
+        self.track(Some(&plan));
         self.router().execute(plan, shape, None);
     }
 
@@ -291,6 +307,51 @@ impl Connection {
     }
 
     /// Handles `RESET`: restores the state of a new connection, keeping the client ID.
+    fn change_tracking(&mut self, request: TrackingRequest) {
+        let reply = match request {
+            TrackingRequest::On(options) => match self.tracking.combine(*options) {
+                Ok(options) => match self.tracking.local_target(&options) {
+                    Some(target) => self.tracking.turn_on(options, target),
+                    None => return self.redirect_to_peer(options),
+                },
+                Err(error) => Frame::error(error.to_string()),
+            },
+            TrackingRequest::Off => {
+                self.turn_tracking_off();
+                Frame::OK
+            }
+            TrackingRequest::Caching(is_wanted) => self.tracking.mark_next(is_wanted),
+        };
+        self.pipeline.frame(&reply);
+    }
+
+    /// Looks for the target of `REDIRECT` among the master's clients at the other replicas.
+    fn redirect_to_peer(&mut self, options: TrackingOptions) {
+        let server = Arc::clone(&self.context.server);
+        let is_visible = server.master_clients().are_visible_to(&self.client);
+        let prefixes = if options.prefixes.is_empty() { vec![Bytes::new()] } else { options.prefixes.clone() };
+        let inquiry = Inquiry::Redirect { id: options.redirect.unwrap_or(0), prefixes };
+        self.pipeline.start(Box::pin(async move {
+            match is_visible && server.master_clients().ask(&inquiry).await.count > 0 {
+                true => OperationResult::Redirected(Box::new(options)),
+                false => OperationResult::Frame(Frame::error(format!("ERR {NO_SUCH_TARGET}"))),
+            }
+        }));
+    }
+
+    fn turn_tracking_off(&mut self) {
+        self.tracking.turn_off();
+        self.scripts.set_report(Report::Nothing);
+    }
+
+    /// Returns whether the open transaction becomes a script call for the sake of `NOLOOP`.
+    fn needs_revision_of_transaction(&self) -> bool {
+        self.tracking.skips_own_writes()
+            && self.transaction.bytes() < MAX_CALL_LEN / 2
+            && self.transaction.commands().any(|plan| !plan.is_read_only())
+            && self.transaction.commands().all(|plan| self.can_be_call(plan))
+    }
+
     fn reset(&mut self) {
         self.auth.reset(&mut self.input);
         self.session = Session::new(self.session.id());
@@ -300,6 +361,7 @@ impl Connection {
         self.backup.close();
         self.subscriptions.clear();
         self.monitor = None;
+        self.turn_tracking_off();
         self.pipeline.calls_mut().reset_reply_mode();
         self.pipeline.reply(|writer| writer.simple("RESET"));
         self.pipeline.output_mut().set_version(ProtocolVersion::default());
@@ -404,6 +466,7 @@ impl Connection {
             OperationResult::LoggedRead(result, shape) => {
                 pipeline.output_mut().write_logged(replica, result.map_err(WriteError::from), &shape, Access::Read);
             }
+            OperationResult::Redirected(options) => pipeline.frame(&self.tracking.turn_on(*options, Target::Remote)),
             OperationResult::Exported(snapshot, reply, shape) => {
                 self.export.keep(snapshot);
                 pipeline.output_mut().write_read(replica, Ok(reply), &shape);

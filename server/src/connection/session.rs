@@ -1,10 +1,12 @@
-//! A client's ID and options. The modules below hold its user, and answer its requests about them and subscriptions.
+//! A client's ID and options. The modules below hold its user, and answer its requests about them, about
+//! subscriptions and about tracking.
 
 pub(super) mod auth;
 pub(super) mod hello;
 pub(super) mod local;
 pub(super) mod monitor;
 pub(super) mod pubsub;
+pub(super) mod tracking;
 
 use bytes::Bytes;
 use skink_engine::key::Space;

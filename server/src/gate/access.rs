@@ -9,7 +9,7 @@ use crate::discovery::shards::Redirect;
 use crate::discovery::slot_check::{Reach, SlotCheck, Slots, Verdict, Violation};
 use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError};
 use crate::statement::Statement;
-use skink_engine::command::{Access, CommandError, Plan};
+use skink_engine::command::{Access, Action, CommandError, Plan};
 use skink_engine::key::slot::Slot;
 
 /// The sender of a request.
@@ -164,6 +164,12 @@ impl Caller<'_> {
         let (len, max) = (arrival.longest_argument, self.server.max_value_len());
         let is_alone = matches!(self.origin, Origin::Connection { transaction: None, .. });
         match &arrival.request {
+            // A payload is longer than its value. `RESTORE` checks the strings in it.
+            Ok(Request::Execute { command, .. })
+                if len > max && matches!(command.command().action, Action::Dump(_)) =>
+            {
+                Ok(())
+            }
             Ok(Request::Execute { command, .. }) if len > max && (!is_alone || command.reaches_nodes()) => {
                 Err(Rejection::Limit(CommandError::ValueTooLong { len: len as u64, max }))
             }

@@ -4,6 +4,9 @@
 mod bitmap;
 mod collection;
 mod database;
+mod dump;
+mod field_expiry;
+pub(super) mod function;
 mod geo;
 mod hash;
 mod hyperloglog;
@@ -27,6 +30,7 @@ pub(super) mod cluster;
 mod connection;
 mod membership;
 pub(super) mod pubsub;
+pub(super) mod tracking;
 
 use super::table::{CommandSpec, Flags, Parsed};
 use super::{Request, Shape, Sources};
@@ -37,17 +41,20 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     bitmap::COMMANDS,
     hyperloglog::COMMANDS,
     hash::COMMANDS,
+    field_expiry::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
     geo::COMMANDS,
     stream::COMMANDS,
     keyspace::COMMANDS,
+    dump::COMMANDS,
     sort::COMMANDS,
     database::COMMANDS,
     records::COMMANDS,
     transaction::COMMANDS,
     script::COMMANDS,
+    function::COMMANDS,
     pubsub::COMMANDS,
     connection::COMMANDS,
     administration::COMMANDS,

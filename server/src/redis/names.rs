@@ -65,11 +65,10 @@ pub(super) fn is_built_in(name: &str) -> bool {
 pub(super) fn advice(name: &str) -> &'static str {
     match name.to_ascii_lowercase().as_str() {
         "sync" | "psync" | "bgrewriteaof" => redis_files::EXPORT_ADVICE,
-        "replicaof" | "slaveof" | "replconf" | "dump" | "restore" | "restore-asking" | "migrate" => {
+        "replicaof" | "slaveof" | "replconf" | "restore-asking" | "migrate" => {
             "to copy keys from Redis, run `skink import --from redis://HOST:PORT`; to copy them to Redis, run `skink \
              export --format resp | redis-cli --pipe`"
         }
-        "function" | "fcall" | "fcall_ro" => "run Lua code with EVAL, or with SCRIPT LOAD and EVALSHA",
         "cluster" => {
             "see CLUSTER HELP. Slots are fixed until `skink split`, shards find each other through --shard-map, and \
              replicas elect their leader and change with REPLICA ADD and REPLICA REMOVE"

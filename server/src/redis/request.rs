@@ -1,7 +1,9 @@
 //! Parsed client requests.
 
 use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
-use super::{AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape};
+use super::{
+    AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape, TrackingRequest,
+};
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
 use skink_engine::command::{Command, Plan, SplitId, SplitStep};
@@ -89,6 +91,8 @@ pub enum ConnectionRequest {
     ClientStaleReads(bool),
     /// `CLIENT REPLY`.
     ClientReply(ReplyMode),
+    /// `CLIENT TRACKING` or `CLIENT CACHING`.
+    Tracking(TrackingRequest),
     /// `MONITOR`.
     Monitor,
     /// `MULTI`.
@@ -144,6 +148,10 @@ pub enum LocalRequest {
     ClientInfo,
     /// `CLIENT LIST`.
     ClientList(Box<ClientFilter>),
+    /// `CLIENT GETREDIR`.
+    ClientGetRedirect,
+    /// `CLIENT TRACKINGINFO`.
+    ClientTrackingInfo,
 }
 
 /// A request whose reply depends only on the server.
@@ -236,6 +244,8 @@ pub enum ExportRequest {
     Time,
     /// `EXPORT DELIVERIES`: answer with the number of open deliveries in the pinned cut.
     Deliveries,
+    /// `EXPORT FUNCTIONS`: answer with the source of each function library in the pinned cut.
+    Libraries,
 }
 
 impl From<LocalRequest> for ConnectionRequest {

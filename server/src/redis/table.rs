@@ -78,6 +78,8 @@ pub enum Release {
     V0_4,
     /// 0.5.0.
     V0_5,
+    /// 0.6.0.
+    V0_6,
 }
 
 impl Release {
@@ -88,6 +90,7 @@ impl Release {
             Release::V0_3 => "0.3.0",
             Release::V0_4 => "0.4.0",
             Release::V0_5 => "0.5.0",
+            Release::V0_6 => "0.6.0",
         }
     }
 }

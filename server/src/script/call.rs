@@ -31,6 +31,26 @@ pub(crate) struct Call {
     /// The watched keys. If one has changed, `EXEC` aborts, and any other request only reports that.
     pub(crate) watched: Vec<Precondition>,
     pub(crate) body: Body,
+    pub(crate) report: Report,
+}
+
+/// What the answer to a call must tell a connection that has turned tracking on.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Report {
+    #[default]
+    Nothing,
+    /// The revision of its writes.
+    Writes,
+    /// That, and the keys that it has read.
+    WritesAndReads,
+}
+
+/// The accesses of a call, as far as its [`Report`] asks for them.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Accesses {
+    pub(crate) written_at: Option<Revision>,
+    /// The keys of the commands that only read. `None` if there are too many.
+    pub(crate) read: Option<Vec<Bytes>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -80,6 +100,7 @@ impl Body {
         let access = |step: &Step| match step {
             Step::Script(_, ScriptRequest::Run { access, .. }) => *access,
             Step::Script(_, ScriptRequest::Flush) => Access::Write,
+            Step::Script(_, ScriptRequest::Function(request)) if request.is_write() => Access::Write,
             Step::Command(command) if !command.is_read_only() => Access::Write,
             Step::Script(..) | Step::Command(_) | Step::Answered(_) => Access::Read,
         };
@@ -104,6 +125,7 @@ pub(crate) struct Answer {
     pub(crate) run_us: Option<u64>,
     /// The first command of a script that a shard would refuse.
     pub(crate) tolerated: Option<(Violation, String)>,
+    pub(crate) accesses: Option<Box<Accesses>>,
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
@@ -155,7 +177,7 @@ mod tests {
     #[test]
     fn answer_keeps_its_encoding() {
         let answer = Answer { reply: ":1".into(), run_us: Some(300), ..Answer::default() };
-        let bytes = &b"\x02:1\0\0\0\0\x01\xac\x02\0"[..];
+        let bytes = &b"\x02:1\0\0\0\0\x01\xac\x02\0\0"[..];
         assert_eq!(answer.encode(), bytes);
         assert_eq!(Answer::decode(&bytes.into()).unwrap().run_us, Some(300));
     }

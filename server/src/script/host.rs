@@ -1,6 +1,7 @@
 //! Runs the commands of one call on the round's draft, after the [gate].
 
 use super::lua::{Abort, Host};
+use crate::activity::tracking::read_keys;
 use crate::auth::denials::Denial;
 use crate::auth::user::User;
 use crate::context::ServerContext;
@@ -28,6 +29,8 @@ use std::time::Duration;
 
 /// Redis also refuses a value with more bytes, with an error that a script can catch.
 const REDIS_MAX_VALUE_LEN: u64 = 512 << 20;
+/// The most bytes of keys that an answer lists for tracking.
+const MAX_READ_KEYS_LEN: usize = 256 << 10;
 /// How often a command that waits for other replicas checks whether its round is cancelled.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -71,6 +74,31 @@ pub(super) struct Execution<'a> {
     pub(super) tolerated: Option<(Violation, String)>,
     /// The peers for which `PUBSUB` no longer waits.
     pub(super) silent_peers: BTreeSet<ReplicaId>,
+    /// `None` unless the caller tracks them.
+    pub(super) read_keys: Option<ReadKeys>,
+}
+
+/// The keys that a call has read, for a client that caches its result.
+#[derive(Default)]
+pub(super) struct ReadKeys {
+    names: BTreeSet<Bytes>,
+    len: usize,
+}
+
+impl ReadKeys {
+    #[cold]
+    fn add(&mut self, plan: &Plan) {
+        read_keys(plan, |name| {
+            if self.len <= MAX_READ_KEYS_LEN && self.names.insert(Bytes::copy_from_slice(name)) {
+                self.len += name.len() + size_of::<Bytes>();
+            }
+        });
+    }
+
+    /// Returns `None` if some are missing.
+    pub(super) fn into_names(self) -> Option<Vec<Bytes>> {
+        (self.len <= MAX_READ_KEYS_LEN).then(|| self.names.into_iter().collect())
+    }
 }
 
 impl Execution<'_> {
@@ -91,6 +119,9 @@ impl Execution<'_> {
     pub(super) fn execute(&mut self, server: Arc<ServerContext>, plan: Plan) -> Result<Frame, Abort> {
         let mut shape = Shape::Plain;
         gate::check_command(&server, &plan, &mut shape).map_err(abort_for)?;
+        if let Some(keys) = &mut self.read_keys {
+            keys.add(&plan);
+        }
         // A command may take long, and must not keep the data directory open meanwhile.
         drop(server);
         let reply = self.on_draft(|draft| draft.evaluate_plan(plan))?;

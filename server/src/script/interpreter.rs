@@ -1,7 +1,8 @@
 //! Runs the calls of a round on the leader's script thread.
 
-use super::call::{self, Answer, Body, Call, Step};
-use super::host::{Environment, Execution, ScriptHost};
+use super::call::{self, Accesses, Answer, Body, Call, Report, Step};
+use super::functions::{Catalog, Functions};
+use super::host::{Environment, Execution, ReadKeys, ScriptHost};
 use super::lua::{self, Abort, Script, Sha, Vm};
 use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
@@ -40,7 +41,8 @@ pub(crate) fn attach(server: &Arc<ServerContext>) {
     let statistics = Arc::clone(&server.scripts);
     server.replica.set_interpreter(lua::STACK_SIZE, move || {
         let environment = Environment::new(weak.clone());
-        let mut interpreter = Interpreter { environment, users: HashMap::new(), statistics: Arc::clone(&statistics) };
+        let (users, statistics) = (HashMap::new(), Arc::clone(&statistics));
+        let mut interpreter = Interpreter { environment, users, statistics, catalog: Catalog::default() };
         let mut vm = None;
         Box::new(move |round| interpreter.run_round(round, &mut vm))
     });
@@ -51,6 +53,7 @@ struct Interpreter {
     /// By their rules; `None` if those are invalid.
     users: HashMap<Bytes, Option<User>>,
     statistics: Arc<ScriptStatistics>,
+    catalog: Catalog,
 }
 
 impl Interpreter {
@@ -88,7 +91,7 @@ impl Interpreter {
         current_script: &CurrentScript,
     ) -> Result<Ending, Refusal> {
         let began = Instant::now();
-        let Call { rules, version, watched, body } =
+        let Call { rules, version, watched, body, report } =
             call::decode(call).map_err(|error| no_effect(format!("invalid call: {error}")))?;
         if self.users.len() >= MAX_USERS {
             self.users.clear();
@@ -108,11 +111,13 @@ impl Interpreter {
             slots: if self.environment.checks_slots { body.slots() } else { Slots::None },
             tolerated: None,
             silent_peers: BTreeSet::new(),
+            read_keys: (report == Report::WritesAndReads).then(ReadKeys::default),
         };
         let mut run = CallRun {
             vm,
             current_script,
             statistics: &self.statistics,
+            catalog: &mut self.catalog,
             execution,
             version,
             reply: BytesMut::with_capacity(USUAL_REPLY_LEN),
@@ -130,11 +135,17 @@ impl Interpreter {
                 true
             }
         };
-        let CallRun { reply, has_watched_key_changed, execution: Execution { denial, tolerated, draft, .. }, .. } = run;
+        let CallRun { reply, has_watched_key_changed, execution, .. } = run;
+        let Execution { denial, tolerated, draft, read_keys, .. } = execution;
         let reply = call::compress_reply(reply.freeze()).map_err(no_effect)?;
         let run_us = Some(rounded_micros(began.elapsed()));
         let is_commit = is_exec && !is_aborted && !has_watched_key_changed;
-        let mut answer = Answer { reply, has_watched_key_changed, is_commit, denial, flush: None, run_us, tolerated };
+        let accesses = (report != Report::Nothing && !is_aborted).then(|| {
+            let written_at = draft.has_writes().then(|| draft.context().revision);
+            Box::new(Accesses { written_at, read: read_keys.unwrap_or_default().into_names() })
+        });
+        let mut answer =
+            Answer { reply, has_watched_key_changed, is_commit, denial, flush: None, run_us, tolerated, accesses };
         if is_aborted {
             return Ok(Ending::Discard(answer.encode()));
         }
@@ -159,13 +170,19 @@ struct CallRun<'a> {
     vm: &'a mut Vm,
     current_script: &'a CurrentScript,
     statistics: &'a ScriptStatistics,
+    catalog: &'a mut Catalog,
     execution: Execution<'a>,
     version: ProtocolVersion,
     reply: BytesMut,
     has_watched_key_changed: bool,
 }
 
-impl CallRun<'_> {
+impl<'a> CallRun<'a> {
+    fn functions(&mut self) -> Functions<'_, 'a> {
+        let CallRun { vm, current_script, catalog, execution, .. } = self;
+        Functions { vm, current_script, catalog, execution }
+    }
+
     fn write(&mut self, frame: &Frame) {
         frame.write(&mut ReplyWriter::new(&mut self.reply, self.version));
     }
@@ -232,7 +249,11 @@ impl CallRun<'_> {
                     let access = if script.is_read_only { Access::Read } else { *access };
                     let mut host = ScriptHost { execution: &mut self.execution, database, access };
                     let mut writer = ReplyWriter::new(&mut self.reply, self.version);
-                    let source = if let ScriptName::Source(source) = name { &source[..] } else { &[] };
+                    let source = match (name, &script.callee) {
+                        (ScriptName::Source(source), _) => source,
+                        (_, Some(callee)) => callee.label.as_bytes(),
+                        _ => &[],
+                    };
                     let mut run = self.statistics.begin(script.sha, source);
                     let result = self.vm.run(&script, keys, arguments, &mut host, &mut writer);
                     run.is_interrupted = self.execution.environment.server().is_err();
@@ -262,6 +283,7 @@ impl CallRun<'_> {
                 self.statistics.reset();
                 Frame::OK
             }
+            ScriptRequest::Function(request) => self.functions().answer(request)?,
             // This request has waited for its turn, so any script that was running has ended.
             ScriptRequest::Kill => Frame::error(NOT_BUSY),
         };
@@ -283,6 +305,7 @@ impl CallRun<'_> {
                 }
                 Ok(compiled.map(|(_, script)| script))
             }
+            ScriptName::Function(name) => self.functions().find(name),
             ScriptName::Digest(digest) => {
                 // Only the state says what is loaded. The VM may remember a script that was flushed or never committed.
                 let Some(sha) = self.stored(digest)? else { return Ok(Err(RequestError::NoScript)) };

@@ -3,7 +3,7 @@
 //! All scripts share one VM. Everything that a script can reach is read-only or is replaced before the next script, so
 //! no state passes between them. The prelude lists what they can reach.
 //!
-//! Values cross into and out of the VM on two paths. The safe path uses mlua, and handles every case. The [direct] path
+//! Values cross into and out of the VM on two paths. The safe path uses mlua, and handles every case. The direct path
 //! is a shortcut for the common ones.
 
 mod compiler;
@@ -12,6 +12,7 @@ mod direct;
 mod environment;
 mod errors;
 mod from_lua;
+mod function;
 mod libraries;
 mod limits;
 mod literals;
@@ -23,6 +24,8 @@ mod tests;
 
 pub(super) use compiler::check_source_len;
 pub use compiler::{MAX_SOURCE_LEN, Script};
+pub(super) use function::library_id;
+pub use function::library_name;
 
 use crate::redis::RequestError;
 use crate::resp::{Arguments, Frame, ReplyWriter};
@@ -135,12 +138,16 @@ impl Vm {
     /// Compiles and caches a script, which may start with a `#!lua` line. `Err` is the error reply.
     pub fn compile(&mut self, sha: Sha, source: &[u8]) -> Result<Script, RequestError> {
         let script = Script::compile(&self.lua, sha, source)?;
-        self.cache.insert(script.clone());
-        self.limits.release_garbage(&self.lua);
+        self.keep(&script);
         Ok(script)
     }
 
-    /// Runs a script that this VM compiled, and writes exactly one reply: its result or its error.
+    fn keep(&mut self, script: &Script) {
+        self.cache.insert(script.clone());
+        self.limits.release_garbage(&self.lua);
+    }
+
+    /// Runs a script or function that this VM compiled, and writes exactly one reply: its result or its error.
     ///
     /// # Errors
     /// The script exceeded a limit, or the host aborted it. Discard its effects and whatever was written to `reply`.
@@ -156,8 +163,13 @@ impl Vm {
         let run = Run::new(&self.lua, &self.limits, host);
         let direct = self.has_direct_path.then_some(&run);
         let result = self.limits.enforce(&self.lua, || {
-            let result = self.environment.enter(&self.lua, direct, keys, arguments);
-            let result = result.and_then(|()| self.call(script, &run, reply));
+            let result = match &script.callee {
+                Some(callee) => self.call_function((script, callee), [keys, arguments], &run, reply),
+                None => {
+                    let entered = self.environment.enter(&self.lua, direct, keys, arguments);
+                    entered.and_then(|()| self.call(script, &run, reply))
+                }
+            };
             result.and(self.environment.leave(&self.lua))
         });
         run.resume_panic();
@@ -167,11 +179,18 @@ impl Vm {
     fn call(&self, script: &Script, run: &Run<'_>, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
         let (succeeded, result, line): (bool, Value, Option<usize>) =
             direct::with_current(run, || self.environment.runner.call(&script.function))?;
-        if !succeeded {
-            reply.error(errors::reply(&result, &script.sha, line));
-        } else if !self.has_direct_path || from_lua::write_directly(run, &result, reply).is_none() {
-            self.encoder.write(&self.lua, &result, run.version(), reply)?;
+        if succeeded {
+            return self.write_result(run, &result, reply);
         }
+        reply.error(errors::reply(&result, &script.sha, line));
         Ok(())
+    }
+
+    #[inline]
+    fn write_result(&self, run: &Run<'_>, result: &Value, reply: &mut ReplyWriter<'_>) -> mlua::Result<()> {
+        if self.has_direct_path && from_lua::write_directly(run, result, reply).is_some() {
+            return Ok(());
+        }
+        self.encoder.write(&self.lua, result, run.version(), reply)
     }
 }

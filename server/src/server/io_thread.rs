@@ -60,6 +60,8 @@ pub fn run(
                     .run(&shared.replica, broker_reports, |inquiry| shared.master_clients().answer(inquiry))
                     .await
             });
+            let (shared, tracker_reports) = (Arc::clone(&server), reports.clone());
+            tokio::task::spawn_local(async move { shared.tracker.run(tracker_reports).await });
             let shared = Arc::clone(&server);
             tokio::task::spawn_local(async move { blocking::run(&shared.waiters, &shared.replica, reports).await });
             let shared = Arc::clone(&server);

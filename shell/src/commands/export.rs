@@ -6,14 +6,16 @@ use crate::client::shards::Coverage;
 use crate::client::{AccessError, Client, ClientError, Collection, Reply, Timeouts};
 use crate::config::cli::ExportArguments;
 use crate::dump::pages::{self, PageError};
-use crate::dump::{Format, Record, Value, Writer};
+use crate::dump::{Format, Part, Record, Value, Writer};
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::report;
 use clap::ValueEnum;
 use indicatif::ProgressBar;
 use output::Output;
 use skink_engine::directory::redis_files;
-use skink_engine::key::Space;
+use skink_engine::key::{Space, ValueType};
+use skink_server::script::lua::library_name;
+use std::cell::RefCell;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -95,6 +97,9 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
         false => progress::bar("exporting", Unit::Keys, Some(total)),
     };
     let mut writer = Writer::new(BufWriter::with_capacity(256 << 10, output.file()), format).map_err(unwritable)?;
+    for record in read_libraries(&mut client)? {
+        writer.add(record).map_err(unwritable)?;
+    }
     let mut count = 0;
     for (database, _) in databases {
         // The rows of a single database do not name it, so that they can be imported into any other.
@@ -139,6 +144,23 @@ fn begin(client: &mut Client) -> Result<Vec<(Space, u64)>, ExportError> {
     (0..).zip(counts).map(entry).collect()
 }
 
+/// Returns the function libraries of the pinned cut.
+fn read_libraries(client: &mut Client) -> Result<Vec<Record>, ExportError> {
+    let sources = match request(client, &[b"EXPORT", b"FUNCTIONS"]) {
+        // A server of an older release has none.
+        Err(ExportError::Refused(text)) if text.starts_with("ERR unknown subcommand") => return Ok(Vec::new()),
+        reply => reply?,
+    };
+    let record = |source: &Reply| match source {
+        Reply::Bulk(source) => {
+            let key = library_name(source).ok()?.into();
+            Some(Record { database: None, key, value: Value::Library(source.clone()), expires_at_ms: None })
+        }
+        _ => None,
+    };
+    sources.items().and_then(|sources| sources.iter().map(record).collect()).ok_or(ExportError::Unexpected)
+}
+
 /// Passes on the value of a row: a string as it is, and a collection in parts.
 fn read_value(
     client: &mut Client,
@@ -153,11 +175,22 @@ fn read_value(
     };
     let database = database.to_string();
     let prefix: &[&[u8]] = &[b"EXPORT", b"READ", database.as_bytes()];
-    let mut source = |read: &[&[u8]]| match client.request(&[prefix, read].concat())? {
+    // Reading a page and reading the expiries of its fields take turns on the connection.
+    let client = RefCell::new(client);
+    let source = |read: &[&[u8]]| match client.borrow_mut().request(&[prefix, read].concat())? {
         Reply::Error(text) => Err(PageError::Refused(format!("{text} (key \"{}\")", key.escape_ascii()))),
         reply => Ok(reply),
     };
-    pages::read(&mut source, key, collection, 0, write)
+    pages::read(&mut &source, key, collection, 0, &mut |mut value| {
+        if let Value::Part(Part { value_type: ValueType::Hash, elements, .. }) = &mut value {
+            match source(&pages::field_expiry_request(key, &elements.len().to_string(), elements)) {
+                // A server of an older release has no such expiries.
+                Err(PageError::Refused(text)) if text.starts_with("ERR unknown command") => {}
+                reply => pages::add_field_expiries(elements, reply?, 0)?,
+            }
+        }
+        write(value)
+    })
 }
 
 /// A key as `EXPORT NEXT` returns it.

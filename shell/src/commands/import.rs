@@ -1,5 +1,5 @@
-//! `skink import`: loads keys from JSON lines or CSV. With `--from`, [`migration`] copies them from Redis instead,
-//! or [`follow`] does while Redis is in use.
+//! `skink import`: loads keys from JSON lines, CSV or an RDB file. With `--from`, [`migration`] copies them from Redis
+//! instead, or [`follow`] does while Redis is in use.
 //!
 //! The input is read twice, one batch at a time. The first pass checks everything and writes nothing, so that bad input
 //! leaves the database unchanged. The second pass writes.
@@ -7,6 +7,7 @@
 mod follow;
 mod input;
 mod keyspace;
+mod libraries;
 mod migration;
 mod routed;
 mod source;
@@ -16,12 +17,16 @@ mod writes;
 
 use crate::client::{AccessError, ClientError, Timeouts};
 use crate::config::cli::{Existing, ImportArguments};
-use crate::dump::{ReadError, ReadOptions, Reader, is_redis_data};
+use crate::dump::{Format, Found, Place, RdbReader, ReadError, ReadOptions, Reader, Record, Value, is_redis_data};
 use crate::terminal::progress::{self, Unit};
+use crate::terminal::sanitize::sanitize;
 use input::Input;
+use libraries::Libraries;
 use routed::Routed;
+use skink_engine::command::family::library::MAX_LIBRARIES_LEN;
+use skink_engine::command::rdb::is_rdb_start;
 use skink_engine::key::Space;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -61,10 +66,10 @@ pub enum ImportError {
         source: Cause,
     },
     /// The import failed while it was writing.
-    #[error("the import stopped partway, at or after line {line}; to finish it, run it again with --existing {mode}")]
+    #[error("the import stopped partway, at or after {place}; to finish it, run it again with --existing {mode}")]
     Incomplete {
-        /// All keys that end before this line are done.
-        line: u64,
+        /// All keys that end before this place are done.
+        place: Place,
         /// The `--existing` mode that continues this import.
         mode: &'static str,
         /// The reason.
@@ -72,16 +77,19 @@ pub enum ImportError {
     },
     /// Keys that passed the check for existing keys existed by the time of their write.
     #[error(
-        "skipped {}, first on line {line}, that the input repeats or another client created during the import; all \
+        "skipped {}, first at {place}, that the input repeats or another client created during the import; all \
          other rows were imported",
         progress::keys(*count)
     )]
     Conflicts {
         /// The number of rows skipped.
         count: u64,
-        /// The line of the first one.
-        line: u64,
+        /// The place of the first one.
+        place: Place,
     },
+    /// Skink cannot take this many keys or libraries, which have been named.
+    #[error("Skink cannot take the keys or libraries that are named above ({0}); everything else was imported")]
+    Refusals(u64),
 }
 
 /// Why a pass over the input failed.
@@ -93,14 +101,17 @@ pub enum Cause {
     /// The server failed, or has one of the keys.
     #[error(transparent)]
     Target(#[from] TargetError),
+    /// The input has more function libraries than Skink stores.
+    #[error("the function libraries have more than {MAX_LIBRARIES_LEN} bytes in all")]
+    TooManyLibraries,
     /// The input has a key in a database that shards lack.
     #[error(
-        "line {line}: the key is in database {database}, but shards have only database 0; export one database at a \
+        "{place}: the key is in database {database}, but shards have only database 0; export one database at a \
          time, by ending the URL with its number, and import that"
     )]
     Database {
-        /// The line of the key.
-        line: u64,
+        /// The place of the key.
+        place: Place,
         /// Its database.
         database: Space,
     },
@@ -129,13 +140,22 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     let rejected = |source| ImportError::Rejected { name: name.clone(), source };
     let unreadable = |error: io::Error| rejected(Cause::Input(error.into()));
 
-    if path.is_some_and(is_redis_data) {
+    if path.is_some_and(|path| path.is_dir() && is_redis_data(path)) {
         return Err(rejected(ReadError::RedisFile.into()));
     }
     let input = Input::open(path).map_err(unreadable)?;
     let connector = arguments.connection.connector()?;
     let client = connector.connect(Timeouts::default())?;
     let mut targets = Target::open(connector, client).map_err(|error| rejected(error.into()))?;
+    let mut first_pass = input.first_pass();
+    let is_rdb = match arguments.format {
+        Some(format) => format == Format::Rdb,
+        None if path.is_some_and(|path| path.extension().is_some_and(|extension| extension == "rdb")) => true,
+        None => is_rdb_start(first_pass.fill_buf().map_err(unreadable)?),
+    };
+    if !is_rdb && path.is_some_and(is_redis_data) {
+        return Err(rejected(ReadError::RedisFile.into()));
+    }
     let options = ReadOptions {
         format: arguments.format,
         database: arguments.connection.connect.database(),
@@ -144,14 +164,14 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
         key_column: arguments.key_column.clone(),
         value_column: arguments.value_column.clone(),
     };
-    let mut reader = Reader::new(input.first_pass(), options.clone());
-    check(&mut reader, input.size(), &mut targets, arguments.existing).map_err(rejected)?;
-    let size = reader.offset();
-    let mut reader = Reader::new(input.second_pass(size).map_err(unreadable)?, options);
-    let totals = write(&mut reader, size, &mut targets, arguments.existing)?;
+    let mut decoder = if is_rdb { Decoder::Rdb(RdbReader::new(options)) } else { Decoder::Text(options) };
+    let existing = arguments.existing;
+    let (size, libraries) = check(&mut decoder, first_pass, input.size(), &mut targets, existing).map_err(rejected)?;
+    let second_pass = input.second_pass(size).map_err(unreadable)?;
+    let totals = write(&mut decoder, second_pass, size, &libraries, &mut targets, existing)?;
 
-    if let (Existing::Fail, Some(line)) = (arguments.existing, totals.first_kept_line) {
-        return Err(ImportError::Conflicts { count: totals.kept, line });
+    if let (Existing::Fail, Some(place)) = (existing, totals.first_kept_place) {
+        return Err(ImportError::Conflicts { count: totals.kept, place });
     }
     let mut summary = format!("imported {}", progress::keys(totals.written));
     for (count, reason) in [(totals.kept, "already existed"), (totals.expired, "had expired")] {
@@ -160,80 +180,157 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
         }
     }
     let _ = writeln!(io::stderr(), "{summary}");
-    Ok(ExitCode::SUCCESS)
+    if totals.refused > 0 { Err(ImportError::Refusals(totals.refused)) } else { Ok(ExitCode::SUCCESS) }
 }
 
-/// Checks the whole input, of `size` bytes if that is known.
+/// Checks the whole input, of `size` bytes if that is known. Returns its bytes and its function libraries.
 fn check(
-    reader: &mut Reader<impl BufRead>,
+    decoder: &mut Decoder,
+    input: impl BufRead,
     size: Option<u64>,
     targets: &mut Routed<Target>,
     existing: Existing,
-) -> Result<(), Cause> {
+) -> Result<(u64, Libraries), Cause> {
     let bar = progress::bar("checking", Unit::Bytes, size);
-    while let Some(batches) = read_batches(reader, targets)? {
-        for (database, shard, batch) in batches {
+    let (mut libraries, mut libraries_len) = (Libraries::new(), 0);
+    let size = decoder.read(input, &mut |chunk| {
+        libraries_len += chunk.libraries.values().map(Vec::len).sum::<usize>();
+        if libraries_len > MAX_LIBRARIES_LEN {
+            return Err(Cause::TooManyLibraries);
+        }
+        libraries.extend(chunk.libraries);
+        for (database, shard, batch) in portions(chunk.batches, targets) {
             let target = targets.choose(shard);
             if target.is_shard() && database != Space::DEFAULT {
-                return Err(Cause::Database { line: batch.first().map_or(0, |(line, _)| *line), database });
+                return Err(Cause::Database {
+                    place: batch.first().map_or(Place::NONE, |(place, _)| *place),
+                    database,
+                });
             }
             target.select(database)?;
             if existing == Existing::Fail {
                 target.check_absent(batch)?;
             }
         }
-        bar.set_position(reader.offset());
+        bar.set_position(chunk.offset);
+        Ok(())
+    })?;
+    if existing == Existing::Fail {
+        libraries::check_absent(targets, &libraries)?;
     }
-    Ok(())
+    Ok((size, libraries))
 }
 
-/// Writes the records of an input of `size` bytes.
+/// Writes the libraries, and the records of an input of `size` bytes. Names what Skink cannot take.
 fn write(
-    reader: &mut Reader<impl BufRead>,
+    decoder: &mut Decoder,
+    input: impl BufRead,
     size: u64,
+    libraries: &Libraries,
     targets: &mut Routed<Target>,
     existing: Existing,
 ) -> Result<Totals, ImportError> {
     let bar = progress::bar("importing", Unit::Bytes, Some(size));
-    let mode = if existing == Existing::Replace { "replace" } else { "keep" };
-    let mut writes = Writes::new(existing);
-    loop {
-        let line = reader.line();
-        let incomplete = |source| ImportError::Incomplete { line, mode, source };
-        let Some(batches) = read_batches(reader, targets).map_err(|error| incomplete(error.into()))? else {
-            return Ok(writes.totals);
-        };
-        for (database, shard, batch) in batches {
-            let target = targets.choose(shard);
-            target.select(database).map_err(|error| incomplete(error.into()))?;
-            target.write(&batch, &mut writes).map_err(|error| incomplete(error.into()))?;
+    let (mut writes, mut refused, mut done) = (Writes::new(existing), 0, decoder.start());
+    let mut refuse = |what: String| {
+        refused += 1;
+        let _ = bar.suspend(|| io::stderr().write_all(sanitize(&format!("{what}\n")).as_bytes()));
+    };
+    let write_all = || -> Result<(), Cause> {
+        let mut refusals = BTreeSet::new();
+        for target in targets.all() {
+            refusals.extend(libraries::load(target, libraries, existing)?);
         }
-        bar.set_position(reader.offset());
+        refusals.into_iter().for_each(&mut refuse);
+        let read = decoder.read(input, &mut |chunk| {
+            chunk.refusals.into_iter().for_each(&mut refuse);
+            for (database, shard, batch) in portions(chunk.batches, targets) {
+                let target = targets.choose(shard);
+                target.select(database)?;
+                target.write(&batch, &mut writes)?;
+            }
+            done = chunk.last_place.unwrap_or(done);
+            bar.set_position(chunk.offset);
+            Ok(())
+        });
+        read.map(drop)
+    };
+    let mode = if existing == Existing::Replace { "replace" } else { "keep" };
+    write_all().map_err(|source| ImportError::Incomplete { place: done, mode, source })?;
+    Ok(Totals { refused, ..writes.totals })
+}
+
+/// Reads an input in one of its formats.
+enum Decoder {
+    Text(ReadOptions),
+    Rdb(RdbReader),
+}
+
+/// What is read between two round trips to the server.
+#[derive(Default)]
+struct Chunk {
+    batches: BTreeMap<Space, Batch>,
+    libraries: Libraries,
+    refusals: Vec<String>,
+    /// The number of all of those, and their bytes.
+    count: usize,
+    bytes: usize,
+    /// The place of the last one, and the bytes read after it.
+    last_place: Option<Place>,
+    offset: u64,
+}
+
+impl Chunk {
+    /// Returns whether it is full then.
+    fn add(&mut self, found: Found, place: Place, offset: u64) -> bool {
+        (self.count, self.last_place, self.offset) = (self.count + 1, Some(place), offset);
+        if let Found::Record(record) = &found {
+            self.bytes += record.key.len() + record.value.weight();
+        }
+        match found {
+            Found::Refusal(what) => self.refusals.push(what),
+            Found::Record(Record { key, value: Value::Library(source), .. }) => {
+                self.libraries.insert(String::from_utf8_lossy(&key).into(), source);
+            }
+            Found::Record(record) => {
+                self.batches.entry(record.database.unwrap_or_default()).or_default().push((place, record));
+            }
+        }
+        self.count >= BATCH_RECORDS || self.bytes >= BATCH_BYTES
     }
 }
 
-/// Records of one database and one shard, which is given by its index.
-type Portion = (Space, usize, Batch);
-
-/// Returns the next records, or `None` at the end.
-fn read_batches(
-    reader: &mut Reader<impl BufRead>,
-    targets: &Routed<Target>,
-) -> Result<Option<Vec<Portion>>, ReadError> {
-    let mut batches = BTreeMap::<Space, Batch>::new();
-    let mut count = 0;
-    let mut bytes = 0;
-    while count < BATCH_RECORDS
-        && bytes < BATCH_BYTES
-        && let Some(record) = reader.read()?
-    {
-        bytes += record.key.len() + record.value.weight();
-        count += 1;
-        batches.entry(record.database.unwrap_or_default()).or_default().push((reader.line(), record));
+impl Decoder {
+    /// Returns the place before the first record.
+    fn start(&self) -> Place {
+        if matches!(self, Decoder::Rdb(_)) { Place::Byte(0) } else { Place::Line(1) }
     }
+
+    /// Passes the whole input to `visit`, and returns its bytes.
+    fn read(&mut self, input: impl BufRead, visit: &mut dyn FnMut(Chunk) -> Result<(), Cause>) -> Result<u64, Cause> {
+        let mut chunk = Chunk::default();
+        let mut add = |found, place, offset| {
+            if chunk.add(found, place, offset) { visit(std::mem::take(&mut chunk)) } else { Ok(()) }
+        };
+        let size = match self {
+            Decoder::Rdb(reader) => reader.read(input, &mut add)?,
+            Decoder::Text(options) => {
+                let mut reader = Reader::new(input, options.clone());
+                while let Some(record) = reader.read()? {
+                    add(Found::Record(record), Place::Line(reader.line()), reader.offset())?;
+                }
+                reader.offset()
+            }
+        };
+        visit(Chunk { offset: size, ..chunk }).map(|()| size)
+    }
+}
+
+/// Divides records by their shards. Returns each database and shard index with its records.
+fn portions(batches: BTreeMap<Space, Batch>, targets: &Routed<Target>) -> Vec<(Space, usize, Batch)> {
     let portions = batches.into_iter().flat_map(|(database, batch)| {
         let by_shard = targets.partition(batch, |(_, record)| &record.key);
         by_shard.into_iter().map(move |(shard, batch)| (database, shard, batch))
     });
-    Ok((count > 0).then(|| portions.collect()))
+    portions.collect()
 }

@@ -62,7 +62,8 @@ pub enum Command {
     /// Write the keys of all databases, or of the one in the URL, from one consistent state, as JSON lines, CSV or
     /// Redis commands.
     Export(ExportArguments),
-    /// Load keys from JSON lines or CSV, after checking the whole input, or copy them from a running Redis or Valkey.
+    /// Load keys from JSON lines, CSV or an RDB file, after checking the whole input, or copy them from a running Redis
+    /// or Valkey.
     Import(ImportArguments),
     /// Show the state of each replica, in all shards, and any active alarms.
     Status(StatusArguments),
@@ -279,8 +280,8 @@ pub struct ImportArguments {
     /// The file to read [default: standard input]
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Format of the input [default: detected from its first line]
-    #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv], IMPORT_ADVICE))]
+    /// Format of the input [default: detected from its start]
+    #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv, Format::Rdb], IMPORT_ADVICE))]
     pub format: Option<Format>,
     /// Take the keys from this CSV column, and ignore unknown columns [default: key]
     #[arg(long, value_name = "NAME")]

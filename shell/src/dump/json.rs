@@ -1,7 +1,7 @@
 //! Rows as JSON objects, one per line.
 
 use super::elements::check_value_count;
-use super::row::Row;
+use super::row::{LIBRARY, Row};
 use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
 use serde_json::Value;
@@ -94,11 +94,13 @@ fn describe(error: &serde_json::Error) -> String {
 pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
     output.write_all(br#"{"key":"#)?;
     serde_json::to_writer(&mut *output, &row.key)?;
-    if row.value_type.is_empty() {
-        output.write_all(br#","value":"#)?;
-        serde_json::to_writer(&mut *output, &row.value)?;
-    } else {
-        write!(output, r#","type":"{}","value":{}"#, row.value_type, row.value)?;
+    if !row.value_type.is_empty() {
+        write!(output, r#","type":"{}""#, row.value_type)?;
+    }
+    output.write_all(br#","value":"#)?;
+    match row.value_type.as_str() {
+        "" | LIBRARY => serde_json::to_writer(&mut *output, &row.value)?,
+        _ => output.write_all(row.value.as_bytes())?,
     }
     if !row.part.is_empty() {
         write!(output, r#","part":"{}""#, row.part)?;

@@ -1,6 +1,7 @@
 //! Reads lines of bounded length, and tracks their positions for error messages.
 
 use skink_engine::directory::redis_files::{IMPORT_ADVICE, has_redis_name, has_redis_start};
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, Read};
 use std::path::Path;
@@ -10,15 +11,46 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The most characters of an error message, which may quote the input.
 const MAX_MESSAGE_LEN: usize = 300;
 
+/// Where a record starts in a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Place {
+    /// On this line, counted from 1.
+    Line(u64),
+    /// After this many bytes.
+    Byte(u64),
+}
+
+impl Place {
+    /// The place of a record that comes from no file.
+    pub const NONE: Place = Place::Line(0);
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Place::Line(line) => write!(f, "line {line}"),
+            Place::Byte(offset) => write!(f, "byte {offset}"),
+        }
+    }
+}
+
 /// An error in reading a file.
 #[derive(Debug, Error)]
 pub enum ReadError {
     /// The input cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The input is an RDB file, or consists of Redis commands.
+    /// The input consists of Redis commands, or is an RDB file where text is expected.
     #[error("{IMPORT_ADVICE}")]
     RedisFile,
+    /// An RDB file cannot be decoded.
+    #[error("byte {offset}: {what}")]
+    Rdb {
+        /// The number of bytes read.
+        offset: u64,
+        /// What is wrong.
+        what: String,
+    },
     /// The input is malformed, corrupt or truncated.
     #[error("line {line} (byte {offset}): {what}")]
     Invalid {

@@ -1,9 +1,10 @@
 //! Reads a collection of any size in pages, with ordinary Redis commands in RESP3. It must not change meanwhile.
 
 use super::rebuild::{StreamId, parse_id};
-use super::{CHUNK_WEIGHT, Element, Part, Value, owned, weight};
+use super::{Element, Parts, Value, owned, weight};
 use crate::client::{ClientError, Collection, ErrorCode, Reply, elements_of};
 use PageError::{Refused, Unexpected};
+use skink_engine::command::family::hash::MAX_FIELD_EXPIRY_MS;
 use skink_engine::key::ValueType;
 use std::collections::BTreeMap;
 use thiserror::Error;
@@ -60,26 +61,45 @@ pub fn read<E: From<PageError>>(
     write: &mut dyn FnMut(Value) -> Result<(), E>,
 ) -> Result<(), E> {
     let Collection { value_type, size, elements: first } = collection;
-    let mut elements = Vec::new();
-    let mut held = 0;
-    let mut number = 1;
-    let mut sink = |element: Element| -> Result<(), E> {
-        if held > 0 && held + weight(&element) > CHUNK_WEIGHT {
-            write(Value::Part(Part { value_type, number, is_last: false, elements: std::mem::take(&mut elements) }))?;
-            held = 0;
-            number += 1;
-        }
-        held += weight(&element);
-        elements.push(element);
-        Ok(())
-    };
+    let mut parts = Parts::new(value_type);
+    let mut sink = |element: Element| parts.add(element).map_or(Ok(()), |part| write(Value::Part(part)));
     let count = (PAGE_WEIGHT / (bytes / size.max(1)).max(1) as usize).clamp(1, FIRST_COUNT);
     match first.filter(|first| first.len() as u64 == size) {
         Some(all) => all.into_iter().try_for_each(sink)?,
         None if value_type == ValueType::Stream => read_stream(source, key, Some(count), &mut sink)?,
         None => read_elements(source, key, value_type, size, count, &mut sink)?,
     }
-    write(Value::Part(Part { value_type, number, is_last: true, elements }))
+    write(Value::Part(parts.finish()))
+}
+
+/// Returns the request for the expiry times of a hash's elements. `count` is their number as text.
+pub fn field_expiry_request<'a>(key: &'a [u8], count: &'a str, elements: &'a [Element]) -> Vec<&'a [u8]> {
+    let fields = elements.iter().filter_map(|element| element.first()).map(Vec::as_slice);
+    [b"HPEXPIRETIME".as_slice(), key, b"FIELDS", count.as_bytes()].into_iter().chain(fields).collect()
+}
+
+/// Appends its expiry time to each element that has one, given the reply to that request. `shift_ms` is added to the
+/// times.
+///
+/// # Errors
+/// Fails if the reply is an error, or does not fit.
+pub fn add_field_expiries(elements: &mut [Element], reply: Reply, shift_ms: i64) -> Result<(), PageError> {
+    let times = match reply {
+        Reply::Error(text) => return Err(Refused(text)),
+        Reply::Array(times) if times.len() == elements.len() => times,
+        _ => return Err(Unexpected),
+    };
+    for (element, time) in elements.iter_mut().zip(times) {
+        let at_ms = match time {
+            Reply::Integer(-1) => continue,
+            // It has expired since it was read.
+            Reply::Integer(-2) => 1,
+            Reply::Integer(at_ms @ 0..) => at_ms.unsigned_abs().saturating_add_signed(shift_ms),
+            _ => return Err(Unexpected),
+        };
+        element.push(at_ms.clamp(1, MAX_FIELD_EXPIRY_MS).to_string().into());
+    }
+    Ok(())
 }
 
 /// Reads `size` elements, of which the first page has `count`.
@@ -101,7 +121,8 @@ fn read_elements<E: From<PageError>>(
     let mut pages_left = size.saturating_add(SPARE_PAGES);
     let mut cursor = matches!(value_type, ValueType::Hash | ValueType::Set).then(|| b"0".to_vec());
     // A scan can repeat elements, so only its cursor tells that it is complete.
-    while done < size || cursor.is_some() {
+    // The size of a hash may include fields that have expired.
+    while done < size && value_type != ValueType::Hash || cursor.is_some() {
         pages_left = pages_left.checked_sub(1).ok_or(Unexpected)?;
         let page = sized(&mut count, MAX_COUNT, |count| {
             let [start, stop, count] = [done, done + count - 1, count].map(|number| number.to_string().into_bytes());

@@ -160,7 +160,7 @@ impl<R: BufRead> Reader<R> {
     fn check_part(&mut self, record: &Record) -> Result<(), String> {
         let id = |value_type, number| (record.database, record.key.clone(), record.expires_at_ms, value_type, number);
         let (part, mut rebuild) = match (&record.value, self.unfinished.take()) {
-            (Value::String(_), None) => return Ok(()),
+            (Value::String(_) | Value::Library(_), None) => return Ok(()),
             (Value::Part(part), None) if part.number == 1 => (part, Rebuild::default()),
             (Value::Part(part), Some((next, rebuild))) if next == id(part.value_type, part.number) => (part, rebuild),
             _ => return Err(MISSING_PART.into()),

@@ -4,6 +4,7 @@
 //! the order of their ids, and a placeholder stands in for a deleted entry until all groups have claimed it.
 
 use super::Element;
+use skink_engine::command::family::hash::MAX_FIELD_EXPIRY_MS;
 use skink_engine::key::ValueType;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -30,6 +31,11 @@ fn integer<T: FromStr + ToString>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|number: &T| number.to_string().as_bytes() == text)
 }
 
+/// Returns the expiry of a hash's element in milliseconds since the Unix epoch, if it has a valid one.
+pub fn field_expiry(element: &Element) -> Option<u64> {
+    integer(element.get(2)?).filter(|at_ms| (1..=MAX_FIELD_EXPIRY_MS).contains(at_ms))
+}
+
 /// What the elements so far mean for the next ones. Only streams have any such state.
 #[derive(Default)]
 pub struct Rebuild {
@@ -44,7 +50,8 @@ pub struct Rebuild {
 }
 
 impl Rebuild {
-    /// Returns the commands that add the next elements. It is a single command unless the type is a stream.
+    /// Returns the commands that add the next elements. It is a single command, unless they are parts of a stream or
+    /// fields that expire.
     ///
     /// # Errors
     /// Says which element is invalid, and why.
@@ -52,7 +59,7 @@ impl Rebuild {
         let (name, shape) = match value_type {
             ValueType::String | ValueType::ChunkedString | ValueType::List => ("RPUSH", "a string"),
             ValueType::Set => ("SADD", "a string"),
-            ValueType::Hash => ("HSET", "a field and a value"),
+            ValueType::Hash => ("HSET", "a field, a value and optionally an expiry in milliseconds since 1970"),
             ValueType::SortedSet => ("ZADD", "a member and a score"),
             ValueType::Stream => ("", "a valid part of a stream, in the order of an export"),
         };
@@ -64,6 +71,11 @@ impl Rebuild {
                 (ValueType::List | ValueType::Set, [_]) | (ValueType::Hash, [_, _]) => {
                     single.extend_from_slice(element)
                 }
+                (ValueType::Hash, [field, value, at_ms]) => {
+                    field_expiry(element).ok_or_else(invalid)?;
+                    single.extend([field.clone(), value.clone()]);
+                    several.push(owned(&[b"HPEXPIREAT", key, at_ms, b"FIELDS", b"1", field]));
+                }
                 (ValueType::SortedSet, [member, score]) => {
                     let score = String::from_utf8_lossy(score).parse::<f64>().ok().filter(|score| !score.is_nan());
                     single.extend([format!("{:?}", score.ok_or_else(invalid)?).into(), member.clone()]);
@@ -72,7 +84,10 @@ impl Rebuild {
                 _ => return Err(invalid()),
             }
         }
-        Ok(if value_type == ValueType::Stream { several } else { vec![single] })
+        if value_type != ValueType::Stream {
+            several.insert(0, single);
+        }
+        Ok(several)
     }
 
     /// Returns whether the collection may end here.

@@ -28,6 +28,7 @@ impl Commands {
         let part = match (&record.value, &expiry) {
             (Value::String(value), None) => return send(&[b"SET", key, value]),
             (Value::String(value), Some(at_ms)) => return send(&[b"SET", key, value, b"PXAT", at_ms]),
+            (Value::Library(source), _) => return send(&[b"FUNCTION", b"LOAD", b"REPLACE", source]),
             (Value::Part(part), _) => part,
         };
         if part.number == 1 {

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use skink_engine::command::{ENTRY_MARGIN, MAX_KEY_LEN, max_entry_len, max_member_len};
 use skink_engine::key::ValueType;
+use skink_server::script::lua::{MAX_SOURCE_LEN, library_name};
 use std::borrow::Cow;
 
 /// The names of the fields, in the order in which they are written.
@@ -14,6 +15,8 @@ pub const FIELDS: [&str; 8] = ["key", "value", "expires_at_ms", "base64", "datab
 pub const LAST: &str = "last:";
 /// The checksum of the only row in an export of no keys. That row is not a record.
 pub const EMPTY: &str = "empty";
+/// The type of a row that holds a function library.
+pub const LIBRARY: &str = "function";
 
 /// A record as text. An absent field is empty.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,7 +28,7 @@ pub struct Row {
     pub base64: String,
     pub database: String,
     pub checksum: String,
-    /// The type of a collection, whose value is then JSON.
+    /// The type of a collection, whose value is then JSON, or [`LIBRARY`].
     pub value_type: String,
     pub part: String,
 }
@@ -36,6 +39,7 @@ impl Row {
         let (key, is_key_binary) = to_text(record.key);
         let ((value, is_value_binary), value_type, part) = match record.value {
             Value::String(bytes) => (to_text(bytes), String::new(), String::new()),
+            Value::Library(source) => (to_text(source), LIBRARY.into(), String::new()),
             Value::Part(Part { value_type, number, is_last, elements }) => {
                 let part = match (number, is_last) {
                     (1, true) => String::new(),
@@ -68,6 +72,14 @@ impl Row {
         let key = to_bytes("key", self.key, is_key_binary, MAX_KEY_LEN)?;
         let value = match (self.value_type.as_str(), self.part.as_str()) {
             ("" | "string", "") => Value::String(to_bytes("value", self.value, is_value_binary, max_value_len)?),
+            (LIBRARY, "") => {
+                let source = to_bytes("value", self.value, is_value_binary, MAX_SOURCE_LEN)?;
+                if library_name(&source).is_ok_and(|name| name.as_bytes() == key) {
+                    Value::Library(source)
+                } else {
+                    return Err("a function library must start with the line `#!lua name=` and its key".into());
+                }
+            }
             _ if is_value_binary => return Err("in a collection, `base64` applies only to the key".into()),
             (name, part) => Value::Part(decode_part(name, part, &self.value, max_value_len)?),
         };
@@ -152,6 +164,7 @@ impl Checksum {
     pub fn add(&mut self, record: &Record) -> String {
         let (value, value_type) = match &record.value {
             Value::String(bytes) => (Cow::from(bytes), ""),
+            Value::Library(source) => (Cow::from(source), LIBRARY),
             Value::Part(part) => {
                 let mut bytes = Vec::new();
                 for element in &part.elements {

@@ -8,6 +8,8 @@ mod script;
 mod statement;
 mod transport;
 
+use skink_engine::testing::fuzzing;
+
 /// A fuzz target and its seed corpus.
 pub struct Target {
     /// The name given to `cargo fuzz run`.
@@ -19,8 +21,9 @@ pub struct Target {
 }
 
 /// All targets.
-pub static TARGETS: [Target; 14] = [
+pub static TARGETS: [Target; 15] = [
     Target { name: "resp_request", run: protocol::resp_request, seeds: protocol::request_seeds },
+    Target { name: "rdb", run: fuzzing::rdb, seeds: fuzzing::rdb_seeds },
     Target { name: "redis_command", run: protocol::redis_command, seeds: protocol::command_seeds },
     Target { name: "statement", run: statement::statement, seeds: statement::seeds },
     Target { name: "payload", run: payload::payload, seeds: payload::seeds },

@@ -1,7 +1,8 @@
 //! Applications in Python, Node and Rust that find the cluster through Sentinel, with the examples of
 //! `docs/guide/clients.md` and with their libraries' default settings. The `cluster_` modules use Redis Cluster mode.
 
-pub mod cluster_clients;
+pub mod caches;
+mod cluster_clients;
 mod cluster_failover;
 mod cluster_split;
 #[path = "../../../docs/examples/connect.rs"]

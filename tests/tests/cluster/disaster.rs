@@ -311,6 +311,7 @@ fn reset_clock_repairs_expiry_without_reviving_keys() {
         tools::run("faketime", &faked, commands);
     };
     run_ahead(YEAR, "SET expired v EX 60\nSET session v EX 3600\nSET later v EX 7200\n");
+    run_ahead(YEAR, "HSETEX fields EX 120 FIELDS 1 expired v\nHSETEX fields EX 3600 FIELDS 1 session v\n");
     // The shell ends before the sweeper's first round, which leaves the expired key in the checkpoint.
     run_ahead(YEAR + 600, "SET permanent w\n");
 
@@ -323,6 +324,7 @@ fn reset_clock_repairs_expiry_without_reviving_keys() {
     let server = Server::on(&reset, &[]);
     assert_eq!(server.wire().say("EXISTS permanent session later expired"), ":3\\r\\n");
     assert!(integer(&server.wire().say("TTL session")) > YEAR.cast_signed());
+    assert_eq!(server.wire().say("HKEYS fields"), "*1\\r\\n$7\\r\\nsession\\r\\n");
     assert_eq!(server.wire().say("SET lock v PX 50"), "+OK\\r\\n");
     let exists = || server.wire().say("EXISTS lock");
     wait_until("a new deadline passes", || exists() == ":0\\r\\n", exists);
@@ -330,6 +332,8 @@ fn reset_clock_repairs_expiry_without_reviving_keys() {
     restore(&old, &shifted, &[FORCE, "--reset-clock", "--shift-deadlines"]);
     let cluster = cluster_from(&shifted);
     assert!((2000..=3000).contains(&integer(&cluster.wire(3).say("TTL session"))));
+    let field_ttl = cluster.wire(1).say("HTTL fields FIELDS 1 session");
+    assert!((2000..=3000).contains(&integer(field_ttl.trim_start_matches("*1\\r\\n"))), "{field_ttl}");
     assert_eq!(cluster.wire(2).say("TTL permanent"), ":-1\\r\\n");
     cluster.finish();
 }

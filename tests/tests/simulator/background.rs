@@ -142,10 +142,12 @@ impl World {
         }
         if engine.store().expiring_count() > 0 {
             let now_ms = engine.environment().clock.now_ms();
-            let keys =
-                engine.maintenance().expired_keys(&mut process.sweep_cursor, now_ms, |it| it.records_read < 100).keys;
-            if !keys.is_empty() {
-                self.input(at, Input::Sweep(keys));
+            let sweeps = engine
+                .maintenance()
+                .expired_keys(&mut process.sweep_cursor, now_ms, |it| it.records_read < 100)
+                .into_sweeps();
+            if !sweeps.is_empty() {
+                self.input(at, Input::Sweep(sweeps));
             }
         }
         Ok(())

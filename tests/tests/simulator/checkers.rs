@@ -2,6 +2,7 @@
 
 pub mod acknowledged;
 pub mod agreement;
+pub mod caches;
 pub mod e1;
 pub mod e2;
 pub mod e3;

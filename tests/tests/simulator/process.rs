@@ -1,5 +1,6 @@
 //! A simulated process: its node, its engine, and the state of the threads around them.
 
+use crate::checkers::caches::Cache;
 use crate::deliveries::Deliveries;
 use crate::operations::ClientCommand;
 use crate::small_disks::AdmissionState;
@@ -7,7 +8,6 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Notifications, ShardChange};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyBuf;
 use skink_engine::position::Instance;
 use skink_engine::wal::WatermarkWriter;
 use skink_replication::batch::BatchEncoder;
@@ -48,7 +48,7 @@ pub enum Input {
     },
     CheckpointDone(Option<CheckpointInfo>),
     IncomingChecked(Result<Box<CheckedIncoming>, Fault>),
-    Sweep(Vec<KeyBuf>),
+    Sweep(Vec<Command>),
     Reap(Vec<Command>),
     Change(MembershipChange),
     Calls(Vec<Bytes>, Caller, SubmissionReply),
@@ -105,6 +105,7 @@ pub struct Process {
     pub jobs: VecDeque<Job>,
     /// The cursor for the next scan for expired keys.
     pub sweep_cursor: ExpiryCursor,
+    pub cache: Cache,
     pub orphan_cursor: OrphanCursor,
     /// Earlier commands of the reaper, which it will propose late or again.
     pub late_reaps: Vec<Command>,
@@ -148,6 +149,7 @@ impl Process {
             admission: None,
             jobs: VecDeque::new(),
             sweep_cursor: ExpiryCursor::default(),
+            cache: Cache::default(),
             orphan_cursor: OrphanCursor::default(),
             late_reaps: Vec::new(),
             came_with: Instance::ZERO,

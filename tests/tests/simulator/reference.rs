@@ -96,7 +96,7 @@ pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
     }
     let alone = || Model::from(Records::from([(key.clone(), record.clone())]));
     let read = |command: &Command| Ok::<_, Infallible>(alone().execute(command, UNEXPIRED));
-    let Ok(digest) = entry_digest(key.space, &model::entry(&key.name, record, true), read);
+    let Ok(digest) = entry_digest(key.space, &model::entry(&key.name, record, true, 0), read);
     digest
 }
 

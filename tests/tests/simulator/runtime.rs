@@ -189,7 +189,7 @@ impl World {
                 Input::ChangeShard(change) => node.propose_cleanup(vec![Action::ChangeShard(change).into()], None),
                 Input::Sweep(_) | Input::Reap(_)
                     if process.admission.as_ref().is_some_and(|it| !it.control.allows_cleanup()) => {}
-                Input::Sweep(keys) => node.sweep(keys),
+                Input::Sweep(sweeps) => node.sweep(sweeps),
                 Input::Reap(commands) => node.propose_cleanup(commands, None),
                 Input::Change(change) => {
                     let (teller, whose) = (self.teller.clone(), index(change.replica()));

@@ -125,6 +125,7 @@ impl World {
             return Ok(Err(fault));
         }
         crate::checkers::messages::check(self, at)?;
+        crate::checkers::caches::check(self, at)?;
         self.check_version(at)?;
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(Ok(())) };

@@ -100,6 +100,8 @@ fn rounds(test: &'static str, options: &[&str], mix: Mix, clients: u64, rounds: 
     let done: u64 = clients.iter().map(Client::acknowledged).sum();
     eprintln!("{done} commands were acknowledged");
     assert!(done > 0);
+    // A server that stops during its replay takes no final checkpoint. A count of all keys waits for the replay.
+    assert!(server.wire().say("DBSIZE").starts_with(':'));
     server.stop();
     server.assert_verifies();
     server.restart();

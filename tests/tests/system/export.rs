@@ -3,6 +3,7 @@
 mod collections;
 mod follow;
 mod migration;
+mod rdb;
 
 use skink_tests::cluster::wait_until;
 use skink_tests::{Server, Watchdog, binary};
@@ -174,7 +175,7 @@ fn existing_keys_change_only_on_request() {
     assert_eq!(values(), ["new", "new", "old"]);
     assert_eq!(query::<i64>(&server, "TTL b"), -1);
 
-    assert!(fail(&server, &["import"], "key,value\nd,1\nd,2\n").contains("skipped 1 key, first on line 3"));
+    assert!(fail(&server, &["import"], "key,value\nd,1\nd,2\n").contains("skipped 1 key, first at line 3"));
     assert_eq!(query::<String>(&server, "GET d"), "1");
 }
 
@@ -223,9 +224,9 @@ fn interrupted_export_keeps_the_earlier_file() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     for is_killed in [false, true] {
         let mut export = start(&listener.local_addr().unwrap().to_string(), &["export", path.to_str().unwrap()]);
-        // Answer HELLO, BEGIN and one NEXT, and wait for the next request.
+        // Answer HELLO, BEGIN, FUNCTIONS and one NEXT, and wait for the next request.
         let (mut stream, _) = listener.accept().unwrap();
-        for reply in ["%0\r\n", "*1\r\n:2\r\n", "*1\r\n*4\r\n$1\r\nk\r\n$1\r\nv\r\n:1\r\n_\r\n", ""] {
+        for reply in ["%0\r\n", "*1\r\n:2\r\n", "*0\r\n", "*1\r\n*4\r\n$1\r\nk\r\n$1\r\nv\r\n:1\r\n_\r\n", ""] {
             assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
             stream.write_all(reply.as_bytes()).unwrap();
         }

@@ -41,11 +41,6 @@ fn idioms_of_libraries_work() {
     check(&mut wire, "MULTI; SET k v; EVAL 'return {KEYS[1], ARGV[1]}' 1 a b", "+OK; +QUEUED; +QUEUED");
     check(&mut wire, "SCRIPT LOAD 'return 1'; GET k", "+QUEUED; +QUEUED");
     check(&mut wire, "EXEC", "*4 +OK *2 a b e0e1f9fabfc9d4800c877a703b823ac0578ff8db v");
-    for name in ["FUNCTION", "FCALL", "fcall_ro"] {
-        wire.exchange(&format!("{name} LIST 0"), "");
-        let reply = wire.words();
-        assert!(reply.starts_with(&format!("-ERR unknown command '{name}'")) && reply.contains("EVAL"), "{reply}");
-    }
 }
 
 #[test]

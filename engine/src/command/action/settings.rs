@@ -2,6 +2,7 @@
 
 use super::{Action, Command};
 use crate::command::family::delivery::DeliveryCommand;
+use crate::command::family::hash::{HashCommand, HashOperation};
 use crate::command::family::keyspace::KeyspaceCommand;
 use crate::command::reply::CommandError;
 use crate::command::settings::Settings;
@@ -40,6 +41,7 @@ impl Command {
         match &self.action {
             Action::Transaction(_) => true,
             Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => false,
+            Action::Hash(HashCommand { operation: HashOperation::Sweep { .. }, .. }) => false,
             Action::Delivery(DeliveryCommand::Return { .. }) => false,
             action => !action.is_on_settings() && self.database != Space::DELIVERIES,
         }

@@ -49,7 +49,7 @@ pub(in crate::command) use orphan::reap;
 pub(in crate::command) use private::MAX_OPEN_WORK;
 pub(crate) use private::PrivateTrees;
 pub(crate) use records::DirtyRecord;
-pub use records::{Head, NodeId, TreeId, max_record_value_len};
+pub use records::{FieldExpiry, Head, NodeId, TreeId, max_record_value_len};
 
 use super::view::Stored;
 use crate::command::encoding::varint;
@@ -58,7 +58,7 @@ use crate::key::{Key, KeyBuf, ValueType, record_len};
 use crate::position::Revision;
 use node::Node;
 use nodes::Nodes;
-use records::{encode_padded, malformed, padded_len};
+use records::{HAS_FIELD_EXPIRY, HAS_NODES, encode_padded, malformed, padded_len};
 use search::{PaidLeaves, Step};
 use smallvec::SmallVec;
 
@@ -76,6 +76,7 @@ struct Summary {
     /// See [`Head::elements`].
     elements: u64,
     expires_at_ms: u64,
+    field_expiry: FieldExpiry,
 }
 
 /// How far the current command has got with a tree.
@@ -140,11 +141,11 @@ impl Tree {
         let head = Head::decode(stored.value).ok_or_else(|| malformed(owner.name))?;
         let root = Node::decode(head.root).filter(|(root, _)| root.is_leaf() == head.tree.is_none());
         let (root, len) = root.ok_or_else(|| malformed(owner.name))?;
-        let (Head { elements, data_len, .. }, expires_at_ms) = (head, stored.expires_at_ms);
+        let (Head { elements, data_len, field_expiry, .. }, expires_at_ms) = (head, stored.expires_at_ms);
         let mut tree = Tree::empty(owner, stored.value_type);
         tree.revision = Some(stored.revision);
         tree.is_hot = stored.revision.is_shortly_before(now);
-        tree.summary = Summary { len, data_len, elements, expires_at_ms };
+        tree.summary = Summary { len, data_len, elements, expires_at_ms, field_expiry };
         tree.metadata.extend_from_slice(head.metadata);
         tree.nodes = Nodes::of(&head, root);
         Ok(tree)
@@ -164,6 +165,12 @@ impl Tree {
     #[inline]
     pub(in crate::command) fn len(&self) -> u64 {
         self.summary.len
+    }
+
+    /// Returns the [elements](Head::elements) that it had when it was opened.
+    #[inline]
+    pub(in crate::command) fn elements(&self) -> u64 {
+        self.summary.elements
     }
 
     /// Returns the bytes of all keys and values.
@@ -188,10 +195,22 @@ impl Tree {
         self.touch();
     }
 
+    /// Returns when the fields of a hash expire.
+    #[inline]
+    pub(in crate::command) fn field_expiry(&self) -> FieldExpiry {
+        self.summary.field_expiry
+    }
+
     /// Makes saving give the head a new revision, which `WATCH` notices, even if nothing changes.
     #[inline]
     pub(in crate::command) fn touch(&mut self) {
         self.edit = Edit::Changed;
+    }
+
+    /// Returns whether the current command has changed it.
+    #[inline]
+    pub(in crate::command) fn is_changed(&self) -> bool {
+        self.edit == Edit::Changed
     }
 
     /// Returns the fault for an entry or metadata that the collection's type cannot decode.
@@ -221,17 +240,27 @@ impl Tree {
     #[inline]
     fn head_len(&self) -> usize {
         let id_len = self.nodes.tree().map_or(0, |_| size_of::<TreeId>() + varint::len(self.nodes.last_number()));
-        let sizes_len = varint::len(self.summary.elements) + varint::len(self.summary.data_len);
-        padded_len(1 + id_len + sizes_len + varint::len_with_prefix(&self.metadata) + self.nodes.root().encoded_len())
+        let Summary { elements, data_len, field_expiry, .. } = self.summary;
+        let mut len = 1 + id_len + varint::len(elements) + varint::len(data_len);
+        if field_expiry.is_set() {
+            len += varint::len(field_expiry.first_ms) + varint::len(field_expiry.last_ms);
+        }
+        padded_len(len + varint::len_with_prefix(&self.metadata) + self.nodes.root().encoded_len())
     }
 
     /// Returns the head's value. See [`records`] for the format.
     fn encode_head(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(self.head_len());
-        value.push(self.nodes.tree().is_some().into());
+        value.push(0);
         if let Some(tree) = self.nodes.tree() {
+            value[0] |= HAS_NODES;
             value.extend_from_slice(tree.anchor().name);
             varint::put(&mut value, self.nodes.last_number());
+        }
+        if self.summary.field_expiry.is_set() {
+            value[0] |= HAS_FIELD_EXPIRY;
+            varint::put(&mut value, self.summary.field_expiry.first_ms);
+            varint::put(&mut value, self.summary.field_expiry.last_ms);
         }
         varint::put(&mut value, self.summary.elements);
         varint::put(&mut value, self.summary.data_len);

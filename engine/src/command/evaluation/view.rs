@@ -1,6 +1,6 @@
 //! Read access to the state, as evaluation needs it.
 
-use super::tree::{Head, Loan};
+use super::tree::{FieldExpiry, Head, Loan};
 use crate::command::range::{Order, Range};
 use crate::command::reply::{CommandError, Entry, Versioned};
 use crate::command::settings::EvaluationSettings;
@@ -24,9 +24,22 @@ pub struct Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    /// Returns whether the version is unexpired at `now_ms`.
+    /// Returns whether the version is unexpired at `now_ms`. A hash also expires with its last field.
+    #[inline]
     pub fn is_visible_at(&self, now_ms: u64) -> bool {
-        self.expires_at_ms == 0 || self.expires_at_ms > now_ms
+        (self.expires_at_ms == 0 || self.expires_at_ms > now_ms) && !self.field_expiry().has_ended(now_ms)
+    }
+
+    /// Returns when its fields expire, if it is a hash.
+    #[inline]
+    pub fn field_expiry(&self) -> FieldExpiry {
+        FieldExpiry::of(self.value_type, self.value)
+    }
+
+    /// Returns whether the key is unchanged since `revision` at `now_ms`. The expiry of a field is a change, although
+    /// the key gets a new revision only when that field is swept.
+    pub(in crate::command) fn has_revision(&self, revision: Revision, now_ms: u64) -> bool {
+        self.revision == revision && !self.field_expiry().has_begun(now_ms)
     }
 
     /// Returns the version if its value has this type.
@@ -60,7 +73,8 @@ impl<'a> Stored<'a> {
         Head::of(self).filter(|_| self.value_type != ValueType::ChunkedString)
     }
 
-    /// Returns the entry of a range read. It has the value only if that is wanted and a plain string.
+    /// Returns the entry of a range read. It has the value only if that is wanted and a plain string. The size of a hash
+    /// includes expired fields that have not been swept.
     pub fn to_entry(self, key: &[u8], with_value: bool) -> Entry {
         let size = self.collection().map_or(self.value_len() as u64, |head| head.elements);
         let value = if with_value && self.value_type == ValueType::String { self.value } else { &[] };
@@ -105,6 +119,9 @@ pub trait View {
 
     /// Records that a command has looked for a key that has expired. This does not affect the state.
     fn note_expired(&self, _key: Key<'_>) {}
+
+    /// Records that a command treats a field with this expiry time as absent. This does not affect the state.
+    fn note_expired_field(&self, _expires_at_ms: u64) {}
 
     /// Returns a key's version, even if it has expired.
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault>;

@@ -36,7 +36,7 @@ impl ReadTime {
     /// Returns whether a version's expiry is uncertain: it has expired by the clock, but a pending command may still
     /// see it.
     pub fn doubts(self, stored: &Stored<'_>) -> bool {
-        stored.is_visible_at(self.settled_ms) && !stored.is_visible_at(self.now_ms)
+        !stored.is_visible_at(self.now_ms) && stored.is_visible_at(self.settled_ms)
     }
 }
 
@@ -104,8 +104,12 @@ struct ObservedView<'v> {
 }
 
 impl ObservedView<'_> {
+    fn doubt_if(&self, is_uncertain: bool) {
+        self.has_doubt.set(self.has_doubt.get() || is_uncertain);
+    }
+
     fn show<'s>(&self, stored: Stored<'s>) -> Stored<'s> {
-        self.has_doubt.set(self.has_doubt.get() || self.time.doubts(&stored));
+        self.doubt_if(self.time.doubts(&stored));
         stored
     }
 }
@@ -119,12 +123,17 @@ impl View for ObservedView<'_> {
         self.view.note_expired(key);
     }
 
+    fn note_expired_field(&self, expires_at_ms: u64) {
+        self.doubt_if(expires_at_ms > self.time.settled_ms);
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         Ok(self.view.stored(key)?.map(|stored| self.show(stored)))
     }
 
     fn loan(&self, key: Key<'_>) -> Option<&Loan<'_>> {
-        self.view.loan(key).inspect(|loan| _ = self.show(loan.version()))
+        let ReadTime { now_ms, settled_ms } = self.time;
+        self.view.loan(key).inspect(|loan| self.doubt_if(!loan.is_visible_at(now_ms) && loan.is_visible_at(settled_ms)))
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {

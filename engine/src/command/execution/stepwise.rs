@@ -187,7 +187,9 @@ impl Stepwise {
             // `FLUSHDB` empties all segments if no other database has keys.
             Some(_) if self.table.has_just_flushed() => WriteKind::LogOnly,
             // A worker that starts on a full disk must be able to store its scripts. Their total size is limited.
-            _ if command.database == Space::SCRIPTS => part.facts.kind.min(WriteKind::Consume),
+            _ if matches!(command.database, Space::SCRIPTS | Space::LIBRARIES) => {
+                part.facts.kind.min(WriteKind::Consume)
+            }
             _ => part.facts.kind,
         });
         if self.budget.add(&budget).is_err() {

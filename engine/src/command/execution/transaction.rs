@@ -39,7 +39,11 @@ impl Transaction {
     ) -> Result<Outcome, Fault> {
         for Precondition { key, revision } in &self.preconditions {
             let visible = view.stored(key.as_key())?.filter(|stored| stored.is_visible_at(context.now_ms));
-            if visible.map(|stored| stored.revision) != *revision {
+            let holds = match (visible, revision) {
+                (Some(stored), Some(revision)) => stored.has_revision(*revision, context.now_ms),
+                (stored, revision) => stored.is_none() && revision.is_none(),
+            };
+            if !holds {
                 return Ok(Outcome::without_effect(Reply::Aborted));
             }
         }

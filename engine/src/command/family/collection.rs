@@ -159,7 +159,7 @@ impl MemberScan {
 
     /// Replies with the next cursor and the matching members. These must be the first `members` entries of the tree,
     /// under their [`member_key`] with `prefix`. `sort_key` orders a result that is complete, by member and value.
-    /// `push_value` appends what follows a member, and `value_len` returns its bytes if it is a string.
+    /// `push` appends a member and what follows it, and `value_len` returns the bytes of that if it is a string.
     pub(super) fn evaluate<K: Ord>(
         &self,
         cx: &mut Evaluation<'_>,
@@ -167,7 +167,7 @@ impl MemberScan {
         (prefix, members): (&[u8], u64),
         sort_key: impl Fn(&[u8], &[u8]) -> K,
         value_len: impl Fn(&[u8]) -> usize,
-        push_value: impl Fn(&mut Evaluation<'_>, &mut Sequence, &[u8]) -> Evaluated<()>,
+        push: impl Fn(&mut Evaluation<'_>, &mut Sequence, &[u8], &[u8]) -> Evaluated<()>,
     ) -> Evaluated {
         if let Some(error) = self.error.clone().filter(|_| tree.exists()) {
             return Err(CommandError::Other(error.into()).into());
@@ -183,8 +183,7 @@ impl MemberScan {
             let Some(member) = key.strip_prefix(prefix).map(member_of) else { return Ok(()) };
             cx.spend(Limit::Work, 4 * member.len() as u64 * pattern_len.div_ceil(64))?;
             if matcher.as_ref().is_none_or(|matcher| matcher.matches(member)) {
-                found.push(cx, Item::Bytes(member))?;
-                push_value(cx, &mut found, value)?;
+                push(cx, &mut found, member, value)?;
             }
             Ok(())
         };

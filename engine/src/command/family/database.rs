@@ -4,6 +4,7 @@
 //! keys that they delete and those that they pass over on the way are therefore limited.
 
 use super::chunks::read_all;
+use super::hash::{live_entry, live_len};
 use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
 use crate::command::evaluation::view::{Stored, Walk};
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -166,7 +167,7 @@ fn read_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated<(Vec<Ent
             return Ok(Walk::Stop);
         }
         bytes += len;
-        let mut entry = stored.to_entry(key, query.with_values);
+        let mut entry = live_entry(cx, key, stored, query.with_values)?;
         if query.with_values && stored.value_type == ValueType::ChunkedString {
             entry.version.value = read_all(cx, key, Some(stored))?.into_owned().into();
         }
@@ -213,10 +214,11 @@ fn pack_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
 
 fn rank_by_size(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
     let mut ranked = BTreeMap::new();
-    walk(cx, query, |_, key, matched| {
+    walk(cx, query, |cx, key, matched| {
         let Some(stored) = matched else { return Ok(Walk::On) };
         let (bytes, elements) =
             stored.collection().map_or((stored.value_len() as u64, None), |head| (head.data_len, Some(head.elements)));
+        let elements = live_len(cx, key, stored)?.or(elements);
         ranked.insert((bytes, Bytes::copy_from_slice(key)), (stored.value_type, elements));
         if ranked.len() > query.limit.min(MAX_RANKED_KEYS) as usize {
             match query.order {
@@ -258,10 +260,11 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
     Ok(Reply::RangeDeleted { count, revision: cx.context.revision })
 }
 
-/// Deletes the keys of all databases. As in Redis, scripts stay loaded.
+/// Deletes the keys of all databases. As in Redis, scripts and functions stay loaded.
 fn flush_all(cx: &mut Evaluation<'_>) -> Evaluated<()> {
     cx.delete_all_records();
-    super::script_index::rewrite(cx)
+    super::script_index::rewrite(cx)?;
+    super::library::rewrite(cx)
 }
 
 fn flush(cx: &mut Evaluation<'_>) -> Evaluated {

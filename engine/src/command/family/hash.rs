@@ -1,30 +1,32 @@
 //! Commands on hashes.
 //!
-//! An entry's key is the field's `member_key`. Its value is a varint, and then the field's value. The varint is twice
-//! the field's position in the order of insertion. The tree's metadata is the last such varint.
-//!
-//! Two things are reserved for the expiry of single fields: the lowest bit of that varint, and the keys that start with
-//! four bytes 0xFF.
+//! A field may have an expiry. From that time on, commands treat it as absent. A sweep or a write to it removes it later.
 
-use super::collection::{Items, MemberScan, Sample, concat, member_key, member_of, reply_with, walk_as_redis};
+mod expiry;
+mod stored;
+
+pub(super) use stored::{Hash, NewExpiry};
+
+use super::collection::{Items, MemberScan, Sample, reply_with};
 use super::float::Float;
-use crate::command::description::{CostModel, Description, Keys, Usage};
-use crate::command::encoding::{shared, varint};
+use super::keyspace::{ExpiryRule, TimeForm};
+use super::options::Expiry;
+use super::string::PutMode;
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
+use crate::command::encoding::shared;
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::{OpenTree, Tree};
-use crate::command::evaluation::view::parse_integer;
+use crate::command::evaluation::view::{Stored, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
 use crate::command::reply::sequence::{Form, Item, Sequence};
-use crate::command::reply::{CommandError, Reply};
+use crate::command::reply::{CommandError, Entry, Reply};
 use crate::command::sizes::Limit;
-use crate::key::ValueType;
 use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The difference between the positions of consecutive fields, which leaves the lowest bit free.
-const POSITION_STEP: u64 = 2;
+/// The latest expiry of a field that clients may set, as in Redis: in milliseconds since the Unix epoch.
+pub const MAX_FIELD_EXPIRY_MS: u64 = (1 << 46) - 1;
 
 /// A command on a hash. A missing key is an empty hash, and a key of another type is an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +41,8 @@ pub struct HashCommand {
 #[allow(missing_docs, reason = "each variant describes its fields")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HashOperation {
-    /// Sets fields. Replies with the number of new ones if `counts`, and otherwise with [`Reply::Written`].
+    /// Sets fields, and removes their expiries. Replies with the number of new ones if `counts`, and otherwise with
+    /// [`Reply::Written`].
     Set {
         #[serde(deserialize_with = "shared::entries")]
         entries: Items<(Bytes, Bytes)>,
@@ -69,6 +72,27 @@ pub enum HashOperation {
     Random { sample: Sample, with_values: bool },
     /// Replies with a cursor, and an array in which fields and values alternate.
     Scan(MemberScan),
+    /// Replies with a cursor, and an array of fields.
+    ScanFields(MemberScan),
+    /// Deletes fields, and replies with an array of their values or nulls.
+    Take { fields: Vec<Bytes> },
+    /// Sets fields and their expiry, and replies with 1. Replies with 0 and sets none if `mode` excludes any of them.
+    SetExpiring {
+        #[serde(deserialize_with = "shared::entries")]
+        entries: Vec<(Bytes, Bytes)>,
+        expiry: Expiry,
+        mode: PutMode,
+    },
+    /// Changes the expiry of fields. Replies with a number for each: 1 if it has changed, 2 if the field was deleted
+    /// because the time has passed, 0 if the rule excludes it, -1 if there was no expiry to remove, or -2 if it is absent.
+    SetExpiry { fields: Vec<Bytes>, expiry: Expiry, rule: ExpiryRule },
+    /// Changes the expiry of fields, and replies with an array of their values or nulls.
+    GetAndExpire { fields: Vec<Bytes>, expiry: Expiry },
+    /// Replies with each field's expiry, -1 if it has none, or -2 if it is absent. Seconds are rounded up.
+    TimeToLive { fields: Vec<Bytes>, form: TimeForm },
+    /// Removes up to `limit` expired fields, or fewer if they are long. Replies with their number, which is 0 if the
+    /// key holds another type.
+    Sweep { limit: u32 },
 }
 
 /// The parts of a hash's entries that a reply has.
@@ -98,9 +122,26 @@ impl HashCommand {
             Op::GetAll(_) => (Always, Usage::Read, CostModel::returns(u64::MAX)),
             Op::Exists { .. } | Op::ValueLength { .. } | Op::Length => (Always, Usage::Inspect, CostModel::SMALL),
             Op::Random { sample, .. } => (Always, Usage::Read, sample.cost()),
-            Op::Scan(scan) => (Always, Usage::Read, CostModel::returns(scan.limit.into())),
+            Op::Scan(scan) | Op::ScanFields(scan) => (Always, Usage::Read, CostModel::returns(scan.limit.into())),
+            Op::Take { fields } => {
+                (Always, Usage::Take, CostModel { returns_values: true, ..CostModel::changes(fields.len() as u64) })
+            }
+            // An expiry is a second entry.
+            Op::SetExpiring { entries, .. } => (Always, Usage::Write, CostModel::changes(2 * entries.len() as u64)),
+            Op::SetExpiry { fields, .. } => (Always, Usage::Write, cost_of_expiring(fields)),
+            Op::GetAndExpire { fields, .. } => {
+                (Always, Usage::Update, CostModel { returns_values: true, ..cost_of_expiring(fields) })
+            }
+            Op::TimeToLive { fields, .. } => (Always, Usage::Read, CostModel::examines(fields.len() as u64)),
+            Op::Sweep { limit } => (Always, Usage::Delete, CostModel::changes((*limit).into())),
         };
-        Description { since, keys: Keys::one(&self.key), usage, sets_expiry: false, cost }
+        let sets_expiry = match &self.operation {
+            Op::SetExpiring { expiry, .. } | Op::SetExpiry { expiry, .. } | Op::GetAndExpire { expiry, .. } => {
+                expiry.is_time()
+            }
+            _ => false,
+        };
+        Description { since, keys: Keys::one(&self.key), usage, sets_expiry, cost }
     }
 
     pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
@@ -109,71 +150,106 @@ impl HashCommand {
         if let Op::IncrementFloat { by, .. } = &self.operation {
             amount(cx, by)?;
         }
+        if let Op::Sweep { limit } = self.operation {
+            return expiry::sweep(cx, &self.key, limit);
+        }
         let mut hash = Hash::open(cx, &self.key)?;
-        let reply = match &self.operation {
+        let (reply, event) = match &self.operation {
             Op::Set { entries, counts } => {
-                let before = hash.0.len();
-                entries.iter().try_each(|(field, value)| hash.set(cx, field, value))?;
-                if *counts { Reply::count(hash.0.len() - before) } else { Reply::Written(cx.context.revision) }
+                let before = hash.len();
+                entries.iter().try_each(|(field, value)| hash.set(cx, field, value, NewExpiry::NEVER))?;
+                (if *counts { Reply::count(hash.len() - before) } else { Reply::Written(cx.context.revision) }, "hset")
             }
-            Op::Create { field, .. } if hash.get(cx, field)?.is_some() => Reply::Integer(0),
-            Op::Create { field, value } => hash.set(cx, field, value).map(|()| Reply::Integer(1))?,
+            Op::Create { field, .. } if hash.get(cx, field)?.is_some() => (Reply::Integer(0), "hset"),
+            Op::Create { field, value } => {
+                hash.set(cx, field, value, NewExpiry::NEVER)?;
+                (Reply::Integer(1), "hset")
+            }
             Op::Delete { fields } => {
-                let before = hash.0.len();
-                fields.iter().try_each(|field| hash.0.remove(cx, &member_key(&[], field)).map(drop))?;
-                Reply::count(before - hash.0.len())
+                let before = hash.len();
+                fields.iter().try_each(|field| hash.remove(cx, field))?;
+                (Reply::count(before - hash.len()), "hdel")
+            }
+            Op::Take { fields } => {
+                let mut values = Sequence::new(Form::Array);
+                fields.iter().try_each(|field| {
+                    push_value(cx, &mut hash, field, &mut values).and_then(|()| hash.remove(cx, field))
+                })?;
+                (values.into(), "hdel")
             }
             Op::Increment { field, by } => {
                 let present = hash.get(cx, field)?.map_or(Some(0), parse_integer);
                 let present = present.ok_or(CommandError::Other("hash value is not an integer".into()))?;
                 let sum = present.checked_add(*by).ok_or(CommandError::IntegerOverflow)?;
-                hash.set(cx, field, sum.to_string().as_bytes())?;
-                Reply::Integer(sum)
+                hash.set(cx, field, sum.to_string().as_bytes(), NewExpiry::Keep)?;
+                (Reply::Integer(sum), "hincrby")
             }
-            Op::IncrementFloat { field, by } => increment_float(cx, &mut hash, field, by)?,
-            Op::Get { field } => hash.get(cx, field)?.map_or(Ok(Reply::Null), |value| reply_with(cx, value))?,
-            Op::GetMany { fields } => {
-                let mut values = Sequence::new(Form::Array);
-                fields.iter().try_each(|field| {
-                    let value = hash.get(cx, field)?;
-                    values.push(cx, value.map_or(Item::Null, Item::Bytes))
-                })?;
-                values.into()
-            }
-            Op::GetAll(Parts::Both) => hash.all(cx, Form::Map, Parts::Both)?,
-            Op::GetAll(parts) => hash.all(cx, Form::Array, *parts)?,
-            Op::Exists { field } => Reply::Integer(hash.get(cx, field)?.is_some().into()),
-            Op::ValueLength { field } => Reply::count(hash.get(cx, field)?.map_or(0, |value| value.len() as u64)),
-            Op::Length => Reply::count(hash.0.len()),
-            Op::Random { sample, with_values: true } => hash.random(cx, *sample, Form::Pairs, Parts::Both)?,
-            Op::Random { sample, with_values: false } => hash.random(cx, *sample, Form::Array, Parts::Fields)?,
-            Op::Scan(scan) => {
-                let fields = (&[][..], hash.0.len());
-                let value_len = |value: &[u8]| split(value).1.len();
-                scan.evaluate(cx, &mut hash.0, fields, position, value_len, |cx, to, value| {
-                    to.push(cx, Item::Bytes(split(value).1))
-                })?
+            Op::IncrementFloat { field, by } => (increment_float(cx, &mut hash, field, by)?, "hincrbyfloat"),
+            Op::SetExpiring { entries, expiry, mode } => expiry::set_fields(cx, &mut hash, entries, *expiry, *mode)?,
+            Op::SetExpiry { fields, expiry, rule } => expiry::set(cx, &mut hash, fields, *expiry, *rule)?,
+            Op::GetAndExpire { fields, expiry } => expiry::get_and_set(cx, &mut hash, fields, *expiry)?,
+            read => {
+                let reply = read.read(cx, &mut hash)?;
+                return hash.save(cx).map(|()| reply);
             }
         };
-        hash.0.save(cx)?;
-        if let Some(event) = self.operation.event() {
-            cx.notify_change(EventClass::Hash, event, &self.key);
-        }
+        hash.save(cx)?;
+        cx.notify_change(EventClass::Hash, event, &self.key);
         Ok(reply)
     }
 }
 
 impl HashOperation {
-    /// Returns the keyspace notification for a change.
-    fn event(&self) -> Option<&'static str> {
-        match self {
-            Self::Set { .. } | Self::Create { .. } => Some("hset"),
-            Self::Delete { .. } => Some("hdel"),
-            Self::Increment { .. } => Some("hincrby"),
-            Self::IncrementFloat { .. } => Some("hincrbyfloat"),
-            _ => None,
-        }
+    #[inline]
+    fn read(&self, cx: &mut Evaluation<'_>, hash: &mut Hash<'_>) -> Evaluated {
+        Ok(match self {
+            Self::Get { field } => hash.get(cx, field)?.map_or(Ok(Reply::Null), |value| reply_with(cx, value))?,
+            Self::GetMany { fields } => {
+                let mut values = Sequence::new(Form::Array);
+                fields.iter().try_each(|field| push_value(cx, hash, field, &mut values))?;
+                values.into()
+            }
+            Self::GetAll(Parts::Both) => hash.all(cx, Form::Map, Parts::Both)?,
+            Self::GetAll(parts) => hash.all(cx, Form::Array, *parts)?,
+            Self::Exists { field } => Reply::Integer(hash.get(cx, field)?.is_some().into()),
+            Self::ValueLength { field } => Reply::count(hash.get(cx, field)?.map_or(0, |value| value.len() as u64)),
+            Self::Length => Reply::count(hash.len()),
+            Self::Random { sample, with_values: true } => hash.random(cx, *sample, Form::Pairs, Parts::Both)?,
+            Self::Random { sample, with_values: false } => hash.random(cx, *sample, Form::Array, Parts::Fields)?,
+            Self::Scan(scan) => hash.scan(cx, scan, Parts::Both)?,
+            Self::ScanFields(scan) => hash.scan(cx, scan, Parts::Fields)?,
+            Self::TimeToLive { fields, form } => expiry::times_to_live(cx, hash, fields, *form)?,
+            _ => unreachable!("a write is not evaluated as a read"),
+        })
     }
+}
+
+/// Returns the cost of changing the expiry of fields. That rewrites their values, which may be long.
+fn cost_of_expiring(fields: &[Bytes]) -> CostModel {
+    CostModel::changes(2 * fields.len() as u64).at_worst(WorstCase::RewritesNodes(fields.len() as u64))
+}
+
+/// Like [`Stored::to_entry`], but the size of a hash excludes its expired fields.
+pub(super) fn live_entry(
+    cx: &mut Evaluation<'_>,
+    key: &[u8],
+    stored: Stored<'_>,
+    with_value: bool,
+) -> Evaluated<Entry> {
+    let entry = stored.to_entry(key, with_value);
+    Ok(Entry { size: live_len(cx, key, stored)?.unwrap_or(entry.size), ..entry })
+}
+
+/// Returns the number of live fields if a key holds a hash that also has expired ones.
+pub(super) fn live_len(cx: &mut Evaluation<'_>, key: &[u8], stored: Stored<'_>) -> Evaluated<Option<u64>> {
+    stored.field_expiry().has_begun(cx.context.now_ms).then(|| Ok(Hash::open(cx, key)?.len())).transpose()
+}
+
+/// Appends a field's value, or a null.
+#[inline]
+fn push_value(cx: &mut Evaluation<'_>, hash: &mut Hash<'_>, field: &[u8], to: &mut Sequence) -> Evaluated<()> {
+    let value = hash.get(cx, field)?;
+    to.push(cx, value.map_or(Item::Null, Item::Bytes))
 }
 
 fn amount(cx: &mut Evaluation<'_>, text: &[u8]) -> Evaluated<Float> {
@@ -189,65 +265,5 @@ fn increment_float(cx: &mut Evaluation<'_>, hash: &mut Hash<'_>, field: &[u8], b
     let sum = present.checked_add(amount(cx, by)?).ok_or(CommandError::FloatOverflow)?;
     cx.spend(Limit::Work, sum.work_to_show())?;
     let sum = Bytes::from(sum.to_string());
-    hash.set(cx, field, &sum).map(|()| Reply::Bytes(sum))
-}
-
-/// Splits an entry's value into the field's position and its value.
-fn split(mut value: &[u8]) -> (u64, &[u8]) {
-    (varint::take(&mut value).unwrap_or_default(), value)
-}
-
-pub(super) fn position(_key: &[u8], value: &[u8]) -> u64 {
-    split(value).0
-}
-
-impl Parts {
-    pub(super) fn push(self, cx: &mut Evaluation<'_>, to: &mut Sequence, key: &[u8], value: &[u8]) -> Evaluated<()> {
-        if self != Parts::Values {
-            to.push(cx, Item::Bytes(member_of(key)))?;
-        }
-        if self != Parts::Fields { to.push(cx, Item::Bytes(split(value).1)) } else { Ok(()) }
-    }
-}
-
-pub(super) struct Hash<'a>(pub(super) OpenTree<'a>);
-
-impl<'a> Hash<'a> {
-    pub(super) fn open(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<Hash<'a>> {
-        Tree::open(cx, key, ValueType::Hash).map(Hash)
-    }
-
-    pub(super) fn get(&mut self, cx: &mut Evaluation<'_>, field: &[u8]) -> Evaluated<Option<&[u8]>> {
-        Ok(self.0.get(cx, &member_key(&[], field))?.map(|value| split(value).1))
-    }
-
-    pub(super) fn set(&mut self, cx: &mut Evaluation<'_>, field: &[u8], value: &[u8]) -> Evaluated<()> {
-        let (key, next) = (member_key(&[], field), split(self.0.metadata()).0.wrapping_add(POSITION_STEP));
-        let cursor = self.0.seek(cx, &key)?;
-        let (old, mut buffer) = (cursor.value().map(|old| split(old).0), [0; varint::MAX_LEN]);
-        let position = varint::encode(old.unwrap_or(next), &mut buffer);
-        cursor.set(cx, &concat([position, value]))?;
-        if old.is_none() {
-            self.0.set_metadata(position);
-        }
-        Ok(())
-    }
-
-    fn all(&mut self, cx: &mut Evaluation<'_>, form: Form, parts: Parts) -> Evaluated {
-        let mut all = Sequence::new(form);
-        walk_as_redis(cx, &mut self.0, position, |cx, key, value| parts.push(cx, &mut all, key, value))?;
-        Ok(all.into())
-    }
-
-    fn random(&mut self, cx: &mut Evaluation<'_>, sample: Sample, form: Form, parts: Parts) -> Evaluated {
-        if sample.is_all_of(self.0.len()) {
-            return self.all(cx, form, parts);
-        }
-        let mut chosen = Sequence::new(form);
-        sample.draw(cx, self.0.len())?.into_iter().try_each(|rank| {
-            let (key, value) = self.0.at(cx, rank)?;
-            parts.push(cx, &mut chosen, key, value)
-        })?;
-        Ok(sample.reply(chosen))
-    }
+    hash.set(cx, field, &sum, NewExpiry::Keep).map(|()| Reply::Bytes(sum))
 }

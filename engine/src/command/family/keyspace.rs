@@ -81,6 +81,23 @@ pub enum ExpiryRule {
     IfSomeAndEarlier,
 }
 
+impl ExpiryRule {
+    /// Returns whether an expiry time may replace `old`. Either is 0 for none, and `new` is `None` if it has passed.
+    pub(super) fn allows(self, old: u64, new: Option<u64>) -> bool {
+        // No expiry ranks after every time, and a past time ranks before the expiry of anything that is visible.
+        let rank = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
+        let new_rank = new.map_or(0, rank);
+        match self {
+            ExpiryRule::Always => true,
+            ExpiryRule::IfNone => old == 0,
+            ExpiryRule::IfSome => old != 0,
+            ExpiryRule::IfLater => new_rank > rank(old),
+            ExpiryRule::IfSomeAndEarlier => new_rank < old,
+            ExpiryRule::IfEarlier => new_rank < rank(old),
+        }
+    }
+}
+
 /// What `TYPE`, `OBJECT` or `MEMORY` reports about a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Property {
@@ -224,19 +241,8 @@ pub(super) fn set_expiry(
     rule: ExpiryRule,
 ) -> Evaluated<bool> {
     let (old, new) = (stored.expires_at_ms, expiry.resolve(cx.context.now_ms, Some(stored))?);
-    // No expiry ranks after every time, and a past time ranks before the expiry of any visible key.
-    let rank = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
-    let new_rank = new.map_or(0, rank);
-    let applies = match rule {
-        ExpiryRule::Always => true,
-        ExpiryRule::IfNone => old == 0,
-        ExpiryRule::IfSome => old != 0,
-        ExpiryRule::IfLater => new_rank > rank(old),
-        ExpiryRule::IfSomeAndEarlier => new_rank < old,
-        ExpiryRule::IfEarlier => new_rank < rank(old),
-    };
     match new {
-        _ if !applies || (old, new) == (0, Some(0)) => return Ok(false),
+        _ if !rule.allows(old, new) || (old, new) == (0, Some(0)) => return Ok(false),
         Some(new) => put_expiry(cx, key, stored, new)?,
         None => cx.delete(key)?,
     }
@@ -307,6 +313,7 @@ fn encoding(cx: &mut Evaluation<'_>, key: &Bytes, stored: Stored<'_>) -> Evaluat
             None => "raw",
         },
         ValueType::Set if is_compact(512) && super::set::has_only_integers(cx, key)? => "intset",
+        ValueType::Hash if is_compact(128) && stored.field_expiry().is_set() => "listpackex",
         ValueType::Hash | ValueType::SortedSet if is_compact(128) => "listpack",
         ValueType::List | ValueType::Set if is_compact(128) => "listpack",
         ValueType::List => "quicklist",

@@ -28,6 +28,7 @@ impl Condition {
         key: &[u8],
         stored: Option<Stored<'_>>,
     ) -> Evaluated<Option<CommandError>> {
+        let now_ms = cx.context.now_ms;
         let mut has = |value: &Bytes| -> Evaluated<bool> {
             let Some(string) = stored.map(Stored::of_string).transpose()? else { return Ok(false) };
             Ok(string.value_len() == value.len() && *read_all(cx, key, stored)? == **value)
@@ -35,7 +36,7 @@ impl Condition {
         let holds = match self {
             Condition::ValueIs(value) => has(value)?,
             Condition::ValueIsNot(value) => !has(value)?,
-            Condition::RevisionIs(revision) => stored.is_some_and(|stored| stored.revision == *revision),
+            Condition::RevisionIs(revision) => stored.is_some_and(|it| it.has_revision(*revision, now_ms)),
         };
         Ok((!holds).then(|| CommandError::ConditionFailed { revision: stored.map(|stored| stored.revision) }))
     }

@@ -1,7 +1,7 @@
 //! Reads a key of any type, with the first or last elements of a collection.
 
 use super::collection::{Indexes, MemberScan, is_small, member_of, walk_as_redis};
-use super::hash::{self, HashCommand, HashOperation, Parts};
+use super::hash::{Hash, HashCommand, HashOperation, Parts, live_entry};
 use super::list::{ListCommand, ListOperation};
 use super::set::{self, SetCommand, SetOperation};
 use super::sorted_set::{Output, Page, Selection, SortedSetCommand};
@@ -32,10 +32,10 @@ pub(super) fn read(
     let Some((stored, head)) = cx.lookup(key)?.and_then(|it| Some((it, it.collection()?))) else {
         return StringCommand::Read { key: key.clone() }.evaluate(cx);
     };
-    let (entry, key) = (Box::new(stored.to_entry(key, false)), key.clone());
+    let (entry, key) = (Box::new(live_entry(cx, key, stored, false)?), key.clone());
     let fitting = (MAX_LEN.saturating_mul(head.elements) / head.data_len.max(1)).clamp(1, MAX_ELEMENTS);
     let count = limit.map_or(fitting, u64::from);
-    let (is_whole, first) = (count >= head.elements, Indexes { start: 0, stop: count as i64 - 1 });
+    let (is_whole, first) = (count >= entry.size, Indexes { start: 0, stop: count as i64 - 1 });
     let scan = MemberScan { cursor: 0, limit: count as u32, pattern: None, error: None };
     let reply = match Some(stored.value_type).filter(|it| types.contains(it)) {
         None | Some(ValueType::String | ValueType::ChunkedString) => {
@@ -75,6 +75,9 @@ pub(super) fn read(
 
 /// Replies with up to `count` elements of a list, set or hash. The ascending order is that of a complete read.
 fn read_end(cx: &mut Evaluation<'_>, key: &Bytes, value_type: ValueType, order: Order, count: u64) -> Evaluated {
+    if value_type == ValueType::Hash {
+        return Hash::open(cx, key)?.end(cx, order, count);
+    }
     let (mut tree, mut entries) = (Tree::open(cx, key, value_type)?, Vec::new());
     let mut collect = |_: &mut Evaluation<'_>, key: &[u8], value: &[u8]| {
         entries.push((key.to_vec(), value.to_vec()));
@@ -82,17 +85,12 @@ fn read_end(cx: &mut Evaluation<'_>, key: &Bytes, value_type: ValueType, order: 
     };
     let ranks = if order == Order::Ascending { 0..count } else { tree.len().saturating_sub(count)..tree.len() };
     match value_type {
-        ValueType::Hash if is_small(&tree) => walk_as_redis(cx, &mut tree, hash::position, collect)?,
         ValueType::Set if is_small(&tree) => walk_as_redis(cx, &mut tree, set::numeric_order, collect)?,
         _ => tree.walk(cx, ranks, Order::Ascending, |cx, key, value| collect(cx, key, value).map(|()| Walk::On))?,
     }
-    let mut elements = Sequence::new(if value_type == ValueType::Hash { Form::Map } else { Form::Array });
+    let mut elements = Sequence::new(Form::Array);
     for (key, value) in order.arrange(entries.iter()).take(count as usize) {
-        match value_type {
-            ValueType::Hash => Parts::Both.push(cx, &mut elements, key, value)?,
-            ValueType::Set => elements.push(cx, Item::Bytes(member_of(key)))?,
-            _ => elements.push(cx, Item::Bytes(value))?,
-        }
+        elements.push(cx, Item::Bytes(if value_type == ValueType::Set { member_of(key) } else { value }))?;
     }
     Ok(elements.into())
 }

@@ -1,7 +1,7 @@
 //! What statements do with a collection, and no Redis command does in one step: they treat a hash as a row, with a
 //! revision and an expiry, and read either end of a collection whose type they do not know.
 
-use super::hash::{Hash, HashCommand, HashOperation};
+use super::hash::{Hash, HashCommand, HashOperation, NewExpiry, live_entry};
 use super::options::{Condition, Expiry};
 use super::preview;
 use super::string::PutMode;
@@ -31,7 +31,7 @@ pub struct RowCommand {
 #[allow(missing_docs, reason = "each variant describes its fields")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowOperation {
-    /// Sets fields of a hash, and its expiry, which must not have passed: [`Reply::Written`].
+    /// Sets fields of a hash, and its expiry, which must not have passed: [`Reply::Written`]. Fields keep their own.
     Set {
         #[serde(deserialize_with = "shared::entries")]
         entries: Vec<(Bytes, Bytes)>,
@@ -77,9 +77,9 @@ impl RowCommand {
                 check_hash(cx, key, *revision)?;
                 let expires_at_ms = expiry.resolve(cx.context.now_ms, stored)?.ok_or(CommandError::InvalidExpiry)?;
                 let mut hash = Hash::open(cx, key)?;
-                entries.iter().try_each(|(field, value)| hash.set(cx, field, value))?;
-                hash.0.set_expiry(expires_at_ms);
-                hash.0.save(cx)?;
+                entries.iter().try_each(|(field, value)| hash.set(cx, field, value, NewExpiry::Keep))?;
+                hash.set_key_expiry(expires_at_ms);
+                hash.save(cx)?;
                 cx.notify_change(EventClass::Hash, "hset", key);
                 if expiry.is_time() {
                     cx.notify_change(EventClass::Generic, "expire", key);
@@ -95,7 +95,8 @@ impl RowCommand {
             RowOperation::Get { fields } => {
                 let Some(stored) = stored else { return Ok(Reply::Missing) };
                 let values = on_hash(HashOperation::GetMany { fields: fields.clone() }).evaluate(cx)?;
-                Ok(Reply::Collection { entry: Box::new(stored.to_entry(key, false)), elements: Some(Box::new(values)) })
+                let entry = Box::new(live_entry(cx, key, stored, false)?);
+                Ok(Reply::Collection { entry, elements: Some(Box::new(values)) })
             }
             RowOperation::Elements { types, order, limit } => preview::read(cx, key, types, *order, *limit),
         }

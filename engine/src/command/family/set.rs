@@ -199,7 +199,8 @@ impl SetOperation {
                 sample.reply(at_ranks(cx, set, &ranks, Form::Array)?)
             }
             Self::Scan(scan) => {
-                scan.evaluate(cx, set, (&[], len), |member, _| parse_integer(member), |_| 0, |_, _, _| Ok(()))?
+                let sort_key = |member: &[u8], _: &[u8]| parse_integer(member);
+                scan.evaluate(cx, set, (&[], len), sort_key, |_| 0, |cx, to, it, _| to.push(cx, Item::Bytes(it)))?
             }
         })
     }

@@ -13,11 +13,13 @@
 //! value are encoded with postcard. Groups, consumers and pending entries are counted by subtracting ranks.
 
 mod delivery;
+mod dump;
 mod entries;
 mod groups;
 mod id;
 mod info;
 
+pub(super) use dump::{RestoredStream, dump};
 pub use id::{Interval, StreamId};
 
 use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
@@ -32,6 +34,17 @@ use serde::{Deserialize, Serialize};
 
 /// A poll that finds nothing updates its consumer's time only if that is at least this old. Each update is a write.
 pub const SEEN_PRECISION_MS: u64 = 2000;
+
+/// Where [`StreamCommand::Read`] starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadPosition {
+    /// After the last id (`$`), or with a reader, at the entries that are new to its group (`>`).
+    New,
+    /// After this id. With a reader, only the entries that are pending for it count.
+    After(StreamId),
+    /// At the last entry (`+`). With a reader, it is the same as [`ReadPosition::New`].
+    Last,
+}
 
 /// Arguments, or an error in them that Redis reports only after it has found the stream or the group.
 pub type Deferred<T> = Result<T, InvalidArguments>;
@@ -48,10 +61,9 @@ pub struct InvalidArguments(pub String);
 pub enum StreamCommand {
     /// A command on one stream. It is boxed so that it does not enlarge all other commands.
     One { key: Bytes, operation: Box<StreamOperation> },
-    /// Reads up to `count` entries after each key's id, or with a reader, those that are pending for it. `None` stands
-    /// for the last id (`$`), or with a reader, asks for new entries (`>`). Replies with a [`Reply::PairMap`] from keys
-    /// to arrays of entries, or with a null array. It may return fewer entries if they are long or many.
-    Read { keys: Vec<Bytes>, after: Vec<Deferred<Option<StreamId>>>, count: u64, reader: Option<Box<Reader>> },
+    /// Reads up to `count` entries from each key's position. Replies with a [`Reply::PairMap`] from keys to arrays of
+    /// entries, or with a null array. It may return fewer entries if they are long or many.
+    Read { keys: Vec<Bytes>, after: Vec<Deferred<ReadPosition>>, count: u64, reader: Option<Box<Reader>> },
     /// Replies with an array of each stream's last id, which is `0-0` if it does not exist.
     LastIds { keys: Vec<Bytes> },
     /// Replies with an array of each stream's number of entries that are new to the group. If a stream or its group is

@@ -113,7 +113,10 @@ fn check_flags(Step { command, context }: &Step, state: &MapState, outcome: &Out
         );
         if plan(command).sets_expiry() {
             assert!(
-                expires_at_ms != 0 || !key.space.is_database() || command.is_transaction(),
+                expires_at_ms != 0
+                    || value_type == ValueType::Hash
+                    || !key.space.is_database()
+                    || command.is_transaction(),
                 "{command:?} sets no expiry"
             );
         } else {

@@ -13,10 +13,10 @@ use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::family::list::Side;
 use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
-    Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush,
-    HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition, Publish, Put,
-    PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, SplitId, SplitStep, StringCommand, Transaction,
-    TreeId, Unmet,
+    Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, DumpCommand, Effect, Expiry,
+    Flush, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition, Publish,
+    Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, SplitId, SplitStep, StringCommand,
+    Transaction, TreeId, Unmet,
 };
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
@@ -62,6 +62,8 @@ pub(super) fn samples() -> Vec<Command> {
     all.extend(sorted_set::geo().map(Command::from));
     all.push(sorted_set::sort().into());
     all.extend(stream::samples().into_iter().map(Command::from));
+    all.push(DumpCommand::Dump { key: key() }.into());
+    all.push(DumpCommand::Restore { key: key(), payload: "text".into(), expiry: Expiry::Never, replace: true }.into());
     all.push(Action::Finalize(ClusterVersion::NEWEST).into());
     all.extend(delivery().map(Command::from));
     all.extend([Flush::Database(other), Flush::All].map(apply));

@@ -42,11 +42,14 @@ proptest! {
                 let [was_visible, is_visible] =
                     [&before, &model].map(|model| model.get(key.as_key(), context.now_ms).is_some());
                 let what = format!("{names:?} for {key:?} from {command:?}");
-                assert_eq!(count(&["expired"]), usize::from(old.is_some() && !was_visible && old != new), "{what}");
-                let mut exists = was_visible;
+                // A hash whose fields have all expired gets `hexpired` and `del` instead.
+                let is_replaced = old.is_some() && !was_visible && old != new;
+                let is_emptied = is_replaced && names.first().is_some_and(|name| name == "hexpired");
+                assert_eq!(count(&["expired"]), usize::from(is_replaced && !is_emptied), "{what}");
+                let mut exists = was_visible || is_emptied;
                 for (index, name) in names.iter().enumerate() {
                     // As in Redis, these create their destination anew, without a `del`.
-                    let replaces = names.get(index + 1).is_some_and(|next| next == "rename_to" || next == "copy_to");
+                    let replaces = names.get(index + 1).is_some_and(|next| ["rename_to", "copy_to", "restore"].contains(&next.as_ref()));
                     if ["new", "del", "rename_from", "move_from"].contains(&name.as_ref()) {
                         assert!(if name == "new" { !exists || replaces } else { exists }, "{what}");
                         exists = name == "new";

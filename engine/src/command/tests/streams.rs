@@ -4,8 +4,8 @@ use super::Session;
 use crate::command::evaluation::budget::Budget;
 use crate::command::execution::evaluate_part;
 use crate::command::family::stream::{
-    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, SEEN_PRECISION_MS, StreamId,
-    StreamOperation as Op, Trim,
+    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, ReadPosition, Reader, SEEN_PRECISION_MS,
+    StreamId, StreamOperation as Op, Trim,
 };
 use crate::command::{CommandError, DEFAULT_MAX_VALUE_LEN, Limit, MAX_WORK, Order, Reply, StreamCommand};
 
@@ -26,7 +26,7 @@ fn add(trim: Option<Trim>) -> StreamCommand {
 
 fn read(consumer: Option<&'static str>, count: u64) -> StreamCommand {
     let reader = consumer.map(|it| Box::new(Reader { group: "group".into(), consumer: it.into(), acknowledges: true }));
-    StreamCommand::Read { keys: vec!["key".into()], after: vec![Ok(None)], count, reader }
+    StreamCommand::Read { keys: vec!["key".into()], after: vec![Ok(ReadPosition::New)], count, reader }
 }
 
 fn with_entries(len: u64) -> Session {
@@ -60,7 +60,7 @@ fn work_follows_the_entries_touched() {
     assert_fits(
         &session,
         45_000 / LEN,
-        StreamCommand::Read { keys, after: vec![Ok(Some(StreamId::ZERO))], count, reader },
+        StreamCommand::Read { keys, after: vec![Ok(ReadPosition::After(StreamId::ZERO))], count, reader },
     );
     let claim = Claim { consumer: "other".into(), ..Claim::default() };
     assert_fits(&session, 45_000 / LEN, on_group(GroupOp::AutoClaim { claim, start: StreamId::ZERO, count: LEN }));

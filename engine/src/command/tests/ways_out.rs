@@ -7,7 +7,8 @@ use crate::command::family::collection::Indexes;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::sorted_set::{Rule, Selection, SortedSetOperation, Updates};
 use crate::command::family::stream::{
-    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, Reader, StreamId, StreamOperation as Op, Trim,
+    Claim, GroupOperation as GroupOp, Interval, Keep, NewId, Progress, ReadPosition, Reader, StreamId,
+    StreamOperation as Op, Trim,
 };
 use crate::command::sizes::portion_len;
 use crate::command::{
@@ -113,7 +114,12 @@ fn stream(len: usize) -> Session {
 
 fn read(consumer: Option<Bytes>, after: Option<StreamId>, count: u64) -> StreamCommand {
     let reader = consumer.map(|consumer| Box::new(Reader { group: "group".into(), consumer, acknowledges: true }));
-    StreamCommand::Read { keys: vec!["k".into()], after: vec![Ok(after)], count, reader }
+    StreamCommand::Read {
+        keys: vec!["k".into()],
+        after: vec![Ok(after.map_or(ReadPosition::New, ReadPosition::After))],
+        count,
+        reader,
+    }
 }
 
 /// Repeats a command, given the number of entries that it has returned so far, until it has returned all.

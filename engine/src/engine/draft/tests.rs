@@ -2,7 +2,7 @@
 
 use super::scripts::MAX_EVICTABLE;
 use super::{Draft, DraftError, InFlight};
-use crate::command::family::stream::{NewId, Progress, Reader, SEEN_PRECISION_MS, StreamOperation};
+use crate::command::family::stream::{NewId, Progress, ReadPosition, Reader, SEEN_PRECISION_MS, StreamOperation};
 use crate::command::{
     Action, Command, Context, DatabaseCommand, Effect, KeyspaceCommand, MAX_DRAFT_MEMORY, MAX_KEY_LEN,
     MAX_KEYS_PER_COMMAND, Publish, Put, PutMode, Reply, StreamCommand, WriteKind,
@@ -75,7 +75,7 @@ proptest! {
 fn consumer_of_a_stream_may_use_the_reserve_of_the_disk() {
     let (engine, progress) = (open(1 << 20), Ok(Progress { last_id: None, entries_read: None }));
     let reader = Some(Box::new(Reader { group: "g".into(), consumer: "c".into(), acknowledges: true }));
-    let poll = StreamCommand::Read { keys: vec!["s".into()], after: vec![Ok(None)], count: 1, reader };
+    let poll = StreamCommand::Read { keys: vec!["s".into()], after: vec![Ok(ReadPosition::New)], count: 1, reader };
     let on_stream = |operation| StreamCommand::one("s".into(), operation);
     let create = on_stream(StreamOperation::CreateGroup { name: "g".into(), progress, creates_stream: true });
     let fields = vec![("f".into(), "v".into())];

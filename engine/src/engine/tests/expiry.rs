@@ -121,7 +121,7 @@ fn read_reports_an_expired_key_once_if_its_event_is_on() {
         replica.run(Action::SetNotifications(flags.parse().unwrap()));
         let store = replica.engine.store();
         assert!(store.read("timer".into(), 2000, |stored| stored.is_none()).unwrap());
-        assert_eq!([(); 2].map(|()| store.take_expired_reads(2000).unwrap().len()), [expected, 0]);
+        assert_eq!([(); 2].map(|()| store.take_expired_reads(2000).unwrap().count()), [expected, 0]);
     }
 }
 

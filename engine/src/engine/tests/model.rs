@@ -180,7 +180,8 @@ impl World {
             let totals = &mut all[hash.segment(3).index()];
             totals.live_records += 1;
             totals.live_bytes += record_len(key.name.len(), version.value.len());
-            totals.expiring_records += u64::from(version.expires_at_ms != 0);
+            let has_field_expiry = Head::has_field_expiry(version.value_type, &version.value);
+            totals.expiring_records += u64::from(version.expires_at_ms != 0 || has_field_expiry);
             totals.digest = totals.digest.wrapping_add(content_digest(key.as_key(), &content, hash.get()));
             totals.spaces.trees += u32::from(Head::has_nodes(version.value_type, &version.value));
             let count = &mut totals.spaces.each[key.space.index()];
@@ -229,9 +230,10 @@ impl World {
             for (key, _) in self.model.entries().iter().chain(model.entries()) {
                 let found =
                     pin.read_key(key.as_key(), |stored| stored.map(|it| it.to_entry(&key.name, false))).unwrap();
+                // The stored size of a hash includes its expired fields.
                 assert_eq!(
                     found,
-                    model.get(key.as_key(), *now_ms).map(|record| entry(&key.name, record, false)),
+                    model.get(key.as_key(), *now_ms).map(|record| entry(&key.name, record, false, 0)),
                     "{key:?} at {:?}",
                     pin.instance()
                 );

@@ -216,12 +216,14 @@ impl Harness {
             let (key, content) = (key.as_key(), content(value, *revision));
             sum.spaces.each[key.space.index()].keys += 1;
             sum.spaces.each[key.space.index()].expiring += u32::from(content.expires_at_ms != 0);
-            sum.spaces.trees += u32::from(content.value_type != ValueType::String && value.starts_with(&[1]));
+            let flags = value.first().filter(|_| content.value_type != ValueType::String).copied().unwrap_or(0);
+            let has_field_expiry = content.value_type == ValueType::Hash && flags & 2 != 0;
+            sum.spaces.trees += u32::from(flags & 1);
             let digest = RecordHead::new(key, &content).content_digest(KeyHash::of(key, SEED).get());
             Totals {
                 live_records: sum.live_records + 1,
                 live_bytes: sum.live_bytes + record_len(key.name.len(), value.len()),
-                expiring_records: sum.expiring_records + u64::from(!revision.get().is_multiple_of(3)),
+                expiring_records: sum.expiring_records + u64::from(content.expires_at_ms != 0 || has_field_expiry),
                 digest: sum.digest.wrapping_add(digest),
                 spaces: sum.spaces,
             }

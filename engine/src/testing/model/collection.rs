@@ -67,7 +67,16 @@ pub(super) fn choose<T: Clone>(members: &[(Bytes, T)], sample: Sample) -> Vec<(B
 }
 
 /// Replies to a scan step. `members` is in the order of a complete reply, and has what follows each member in it.
-pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], scan: &MemberScan) -> Checked {
+pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], step: &MemberScan) -> Checked {
+    scan_showing(members, step, |member, value| [member].into_iter().chain(value).collect())
+}
+
+/// Like [`scan`], but `show` returns what the reply has of each member that the step finds.
+pub(super) fn scan_showing(
+    members: &[(Bytes, Option<Bytes>)],
+    scan: &MemberScan,
+    show: impl Fn(Bytes, Option<Bytes>) -> Vec<Bytes>,
+) -> Checked {
     if let Some(error) = scan.error.as_ref().filter(|_| !members.is_empty()) {
         return fail(error);
     }
@@ -84,6 +93,6 @@ pub(super) fn scan(members: &[(Bytes, Option<Bytes>)], scan: &MemberScan) -> Che
         next = rest.first().map_or(0, |(member, _)| member_hash(member));
     }
     page.retain(|(member, _)| scan.pattern.as_ref().is_none_or(|pattern| matches(pattern, member)));
-    let found = strings(Form::Array, page.iter().flat_map(|(member, value)| [member].into_iter().chain(value)));
+    let found = strings(Form::Array, &Vec::from_iter(page.into_iter().flat_map(|(member, value)| show(member, value))));
     Ok(Reply::Array(vec![Reply::Bytes(next.to_string().into()), found.into()]))
 }

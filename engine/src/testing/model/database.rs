@@ -80,7 +80,7 @@ impl Execution<'_> {
 
     fn read_range(&self, query: &RangeQuery) -> Vec<Entry> {
         let selected = self.selected(query).take(query.limit as usize);
-        selected.map(|(name, record)| entry(name, record, query.with_values)).collect()
+        selected.map(|(name, record)| entry(name, record, query.with_values, self.context.now_ms)).collect()
     }
 }
 

@@ -127,17 +127,7 @@ impl Execution<'_> {
             return Ok(Reply::Integer(0));
         };
         let after = self.expires_at(expiry, Some(&before))?;
-        // No expiry ranks after every time, and an immediate expiry ranks before every time.
-        let lateness = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
-        let new = after.map_or(0, lateness);
-        let applies = match rule {
-            ExpiryRule::Always => true,
-            ExpiryRule::IfNone => before.expires_at_ms == 0,
-            ExpiryRule::IfSome => before.expires_at_ms != 0,
-            ExpiryRule::IfLater => new > lateness(before.expires_at_ms),
-            ExpiryRule::IfSomeAndEarlier => before.expires_at_ms != 0 && new < lateness(before.expires_at_ms),
-            ExpiryRule::IfEarlier => new < lateness(before.expires_at_ms),
-        };
+        let applies = rule_applies(rule, before.expires_at_ms, after);
         let never_to_never = after == Some(0) && before.expires_at_ms == 0;
         if !applies || never_to_never {
             return Ok(Reply::Integer(0));
@@ -149,5 +139,20 @@ impl Execution<'_> {
             }
         }
         Ok(Reply::Integer(1))
+    }
+}
+
+/// Returns whether a rule lets `after` replace the expiry time `before`.
+pub(super) fn rule_applies(rule: ExpiryRule, before: u64, after: Option<u64>) -> bool {
+    // No expiry ranks after every time, and an immediate expiry ranks before every time.
+    let lateness = |expires_at_ms: u64| if expires_at_ms == 0 { u64::MAX } else { expires_at_ms };
+    let new = after.map_or(0, lateness);
+    match rule {
+        ExpiryRule::Always => true,
+        ExpiryRule::IfNone => before == 0,
+        ExpiryRule::IfSome => before != 0,
+        ExpiryRule::IfLater => new > lateness(before),
+        ExpiryRule::IfSomeAndEarlier => before != 0 && new < lateness(before),
+        ExpiryRule::IfEarlier => new < lateness(before),
     }
 }

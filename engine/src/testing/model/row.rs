@@ -3,7 +3,7 @@
 use super::{Checked, Execution, UNSPECIFIED, entry};
 use crate::command::family::hash::HashOperation;
 use crate::command::family::keyspace::ExpiryRule;
-use crate::command::{CommandError, Condition, HashCommand, PutMode, Reply, RowCommand, RowOperation};
+use crate::command::{CommandError, Condition, Expiry, HashCommand, PutMode, Reply, RowCommand, RowOperation};
 use crate::key::ValueType;
 use crate::position::Revision;
 use bytes::Bytes;
@@ -17,8 +17,9 @@ impl Execution<'_> {
             (RowOperation::Set { entries, revision, expiry, .. }, before) => {
                 self.check_row(key, revision)?;
                 self.expires_at(expiry, before.as_ref())?.ok_or(CommandError::InvalidExpiry)?;
-                let reply = self.hash(&on_hash(HashOperation::Set { entries: entries.into(), counts: false }))?;
-                self.set_expiry(key, expiry, ExpiryRule::Always).map(|_| reply)
+                let set = HashOperation::SetExpiring { entries, expiry: Expiry::Keep, mode: PutMode::Upsert };
+                self.hash(&on_hash(set))?;
+                self.set_expiry(key, expiry, ExpiryRule::Always).map(|_| Reply::Written(self.context.revision))
             }
             (RowOperation::Delete { fields, revision }, _) => {
                 self.check_row(key, revision)?;
@@ -27,7 +28,8 @@ impl Execution<'_> {
             (_, None) => Ok(Reply::Missing),
             (RowOperation::Get { fields }, Some(record)) => {
                 let values = self.hash(&on_hash(HashOperation::GetMany { fields }))?;
-                Ok(Reply::Collection { entry: entry(key, &record, false).into(), elements: Some(values.into()) })
+                let entry = entry(key, &record, false, self.context.now_ms).into();
+                Ok(Reply::Collection { entry, elements: Some(values.into()) })
             }
             (_, Some(record)) if record.value_type == ValueType::String => Ok(Reply::Value(record.version())),
             (RowOperation::Elements { .. }, Some(_)) => Ok(Reply::Status(UNSPECIFIED)),
@@ -35,7 +37,7 @@ impl Execution<'_> {
     }
 
     fn check_row(&self, key: &Bytes, revision: Option<Revision>) -> Checked<()> {
-        self.load::<Vec<(Bytes, Bytes)>>(key, ValueType::Hash)?;
+        self.live_fields(key)?;
         let Some(revision) = revision else { return Ok(()) };
         self.unmet(key, &Condition::RevisionIs(revision))?.map_or(Ok(()), Err)
     }

@@ -18,8 +18,7 @@ impl Execution<'_> {
             Lookup::Key { prefix, suffix, field } => {
                 let key = Bytes::from([&prefix[..], element, suffix].concat());
                 let Some(field) = field else { return Some(self.get_string(&key).ok()??.value) };
-                let hash: Vec<(Bytes, Bytes)> = self.load(&key, ValueType::Hash).ok()?;
-                hash.into_iter().find_map(|(name, value)| (name == field).then_some(value))
+                self.live_fields(&key).ok()?.into_iter().find_map(|(name, value)| (name == field).then_some(value))
             }
         }
     }

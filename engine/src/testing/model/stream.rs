@@ -2,7 +2,7 @@
 
 use super::{Checked, Execution, Portion, fail};
 use crate::command::family::stream::{
-    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, Reader, StreamId as Id,
+    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, ReadPosition, Reader, StreamId as Id,
     StreamOperation as Op, Trim,
 };
 use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
@@ -114,15 +114,22 @@ impl Execution<'_> {
                     let stream = copies.entry(key).or_insert(load(key)?);
                     let ids = match reader {
                         None => {
-                            let ids = stream.after(valid(after)?.unwrap_or(stream.last), *count);
+                            let ids = match *valid(after)? {
+                                ReadPosition::New => None,
+                                ReadPosition::After(id) => stream.after(id, *count),
+                                ReadPosition::Last => stream.entries.keys().next_back().map(|id| vec![*id]),
+                            };
                             ids.filter(|_| !portion.is_full()).map(|ids| portion.of(ids, |id| stream.size(id)))
                         }
                         Some(reader) if stream.groups.contains_key(&reader.group) => {
-                            stream.deliver(reader, *valid(after)?, *count, setting, &mut portion)
+                            let after = if let ReadPosition::After(id) = valid(after)? { Some(*id) } else { None };
+                            stream.deliver(reader, after, *count, setting, &mut portion)
                         }
                         Some(reader) => return no_group(NO_GROUP_TO_READ, key, &reader.group),
                     };
-                    found.extend(ids.map(|ids| (Reply::Bytes(key.clone()), stream.show(&ids, *count))));
+                    // The count does not apply to the last entry.
+                    let count = if reader.is_none() && *after == Ok(ReadPosition::Last) { 1 } else { *count };
+                    found.extend(ids.map(|ids| (Reply::Bytes(key.clone()), stream.show(&ids, count))));
                 }
                 if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) }
             }

@@ -1,7 +1,7 @@
 //! The model's transactions.
 
 use super::database::TOO_MANY_DELETED;
-use super::{Checked, Model};
+use super::{Checked, Model, has_revision};
 use crate::command::{Action, CommandError, Context, MAX_RANGE_LIMIT, Precondition, Reply, Transaction};
 use bytes::Bytes;
 
@@ -14,7 +14,11 @@ pub(super) fn names(transaction: &Transaction) -> Vec<&Bytes> {
 impl Model {
     pub(super) fn transaction(&mut self, transaction: &Transaction, context: Context) -> Checked {
         for Precondition { key, revision } in &transaction.preconditions {
-            if self.get(key.as_key(), context.now_ms).map(|record| record.revision) != *revision {
+            let holds = match (self.get(key.as_key(), context.now_ms), revision) {
+                (Some(record), Some(revision)) => has_revision(record, *revision, context.now_ms),
+                (record, revision) => record.is_none() && revision.is_none(),
+            };
+            if !holds {
                 return Ok(Reply::Aborted);
             }
         }

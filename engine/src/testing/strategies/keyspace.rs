@@ -39,7 +39,7 @@ pub(super) fn read() -> impl Strategy<Value = KeyspaceCommand> {
 }
 
 /// Generates a rule for when an expiry applies.
-fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
+pub(super) fn expiry_rule() -> impl Strategy<Value = ExpiryRule> {
     select(vec![
         ExpiryRule::Always,
         ExpiryRule::Always,

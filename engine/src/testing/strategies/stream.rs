@@ -5,7 +5,7 @@ use super::{START_MS, integer, order};
 use crate::command::StreamCommand;
 use crate::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress,
-    Reader, StreamId, StreamOperation as Op, Trim,
+    ReadPosition, Reader, StreamId, StreamOperation as Op, Trim,
 };
 use bytes::Bytes;
 use proptest::bool::weighted as chance;
@@ -103,7 +103,12 @@ fn operation() -> BoxedStrategy<Op> {
 }
 
 pub(super) fn command() -> impl Strategy<Value = StreamCommand> {
-    let (keys, after) = (|| vec(key_with('x'), 1..3), vec(deferred(weighted(0.4, start())), 2));
+    let position = prop_oneof![
+        5 => Just(ReadPosition::New),
+        4 => start().prop_map(ReadPosition::After),
+        1 => Just(ReadPosition::Last),
+    ];
+    let (keys, after) = (|| vec(key_with('x'), 1..3), vec(deferred(position), 2));
     let reader = (group(), consumer(), chance(0.8))
         .prop_map(|(group, consumer, acknowledges)| Box::new(Reader { group, consumer, acknowledges }));
     prop_oneof![

@@ -218,7 +218,7 @@ impl Replica {
     fn compare_database(&self, oracle: &Oracle, database: Space) -> Result<(), Fault> {
         // At time 0 nothing has expired.
         let (context, records) = (context(self.instance, 0, 0), oracle.model.visible(database, 0));
-        let expected: Vec<_> = records.map(|(name, record)| entry(name, record, false)).collect();
+        let expected: Vec<_> = records.map(|(name, record)| entry(name, record, false, 0)).collect();
         for (read, reply) in oracle.model.read_back(database, 0) {
             assert_eq!(self.engine.store().execute(&read, context)?, reply, "{read:?}");
         }

@@ -11,8 +11,8 @@ use std::fmt::Debug;
 use std::fs;
 
 /// All keyspace events.
-const EVENTS: &str = "copy_to del expire expired move_from move_to new persist rename_from rename_to \
-    append incrby incrbyfloat pfadd set setbit setrange hdel hincrby hincrbyfloat hset \
+const EVENTS: &str = "copy_to del expire expired move_from move_to new persist rename_from rename_to restore \
+    append incrby incrbyfloat pfadd set setbit setrange hdel hexpire hexpired hincrby hincrbyfloat hpersist hset \
     linsert lpop lpush lrem lset ltrim rpop rpush sortstore sadd sdiffstore sinterstore spop srem sunionstore \
     geosearchstore zadd zdiffstore zincr zinterstore zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank \
     zremrangebyscore zunionstore xadd xdel xgroup-create xgroup-createconsumer xgroup-delconsumer xgroup-destroy \

@@ -124,14 +124,14 @@ fn sweeps_are_bounded_at_partitioned_leader() {
     cluster.put(1, "before");
     let leader = cluster.leader().unwrap();
     cluster.cut_off(leader);
-    (0..1000).for_each(|_| cluster.node(leader).sweep(vec!["expired".into()]));
+    (0..1000).for_each(|_| cluster.node(leader).sweep(super::sweeps(["expired"])));
     assert!((1..100).contains(&cluster.node(leader).outstanding()));
 }
 
 #[test]
 fn sweep_of_long_keys_fits_in_batches() {
     let (mut cluster, leader) = at_rest();
-    cluster.node(leader).sweep(vec![vec![b'k'; MAX_KEY_LEN].into(); 100]);
+    cluster.node(leader).sweep(super::sweeps(vec![vec![b'k'; MAX_KEY_LEN]; 100]));
     assert!(cluster.node(leader).outstanding() > 3, "a WAL file has 1 MiB");
     cluster.put(leader, "after");
 }

@@ -52,7 +52,7 @@ fn multi_key_read_after_write_blocks_nothing() {
 fn wide_sweep_does_not_block_its_keys() {
     let mut cluster = begun();
     let leader = cluster.leader().unwrap();
-    cluster.node(leader).sweep(busy(500).into_iter().map(Into::into).collect());
+    cluster.node(leader).sweep(super::sweeps(busy(500)));
     cluster.run(5);
     serves(&mut cluster, "busy/7", "busy/9");
     cluster.check_equal(&[1, 2, 3]);

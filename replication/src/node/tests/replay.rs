@@ -164,7 +164,7 @@ fn key_of_wide_command_is_read_early() {
     let entries = (0..300).map(|number| (format!("wide/{number}").into(), "v".into())).collect();
     execute(&mut cluster, Command::from(StringCommand::PutMany { entries, only_if_none_exists: false }));
     let leader = cluster.leader().unwrap();
-    cluster.node(leader).sweep(busy(500).into_iter().map(Into::into).collect());
+    cluster.node(leader).sweep(super::sweeps(busy(500)));
     cluster.run(5);
     back_slowly(&mut cluster);
     for key in ["wide/7", "busy/400"] {

@@ -119,7 +119,7 @@ fn no_sweep_during_replay() {
     cluster.heal();
     cluster.cycle(super::cluster::id(1));
     let sweeps = |cluster: &mut Cluster| {
-        cluster.node(1).sweep(vec!["busy/7".into()]);
+        cluster.node(1).sweep(super::sweeps(["busy/7"]));
         cluster.node(1).outstanding()
     };
     assert!(cluster.node(1).core.is_behind() && cluster.node(1).leads());

@@ -7,7 +7,6 @@ use crate::runtime::{Job, Shared};
 use crate::thread::spawn;
 use skink_engine::engine::{ExpiredKeys, ExpiryCursor};
 use skink_engine::error::Fault;
-use skink_engine::key::KeyBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -60,19 +59,19 @@ fn run(shared: &Shared, stop: &Receiver<()>) {
         if leads || shared.statistics.is_ready.load(Ordering::Relaxed) {
             // The sweep rechecks each key at its ordered time; the local clock only selects candidates.
             let now_ms = shared.engine.environment().clock.now_ms();
-            let continues = |found: &ExpiredKeys| found.keys.len() < SEARCH_KEYS && begun.elapsed() < SEARCH_TIME;
+            let continues = |found: &ExpiredKeys| found.count() < SEARCH_KEYS && begun.elapsed() < SEARCH_TIME;
             let found = shared.engine.maintenance().expired_keys(&mut cursor, now_ms, continues);
             if leads {
-                propose(shared, &found.keys);
+                propose(shared, found);
             }
         }
         pause = PAUSE.max(PAUSE_FACTOR * begun.elapsed());
     }
 }
 
-/// Proposes to delete those of the keys that have expired.
-pub(super) fn propose(shared: &Shared, keys: &[KeyBuf]) {
-    for keys in keys.chunks(SWEEP_KEYS) {
-        shared.jobs.push(Job::Sweep(keys.to_vec()));
+/// Proposes to remove those of the keys and fields that have expired.
+pub(super) fn propose(shared: &Shared, found: ExpiredKeys) {
+    for sweeps in found.into_sweeps().chunks(SWEEP_KEYS) {
+        shared.jobs.push(Job::Sweep(sweeps.to_vec()));
     }
 }

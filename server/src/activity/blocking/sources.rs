@@ -5,7 +5,7 @@ use crate::redis::{Awaited, Sources};
 use sha2::{Digest, Sha256};
 use skink_engine::command::family::list::ListOperation;
 use skink_engine::command::family::sorted_set::SortedSetOperation;
-use skink_engine::command::family::stream::{Deferred, StreamId};
+use skink_engine::command::family::stream::{Deferred, ReadPosition, StreamId};
 use skink_engine::command::{Action, Command, ListCommand, Reply, SortedSetCommand, StreamCommand, Transaction};
 
 /// Returns the class of the waiter of the client with this ID.
@@ -26,7 +26,7 @@ pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
             Awaited::Element => ListCommand::One { key, operation: ListOperation::Length }.into(),
             Awaited::Member => SortedSetCommand::One { key, operation: SortedSetOperation::Length }.into(),
             Awaited::Entry => match positions(command).get(index) {
-                Some(id @ Ok(Some(_))) => {
+                Some(id @ Ok(ReadPosition::After(_) | ReadPosition::Last)) => {
                     StreamCommand::Read { keys: vec![key], after: vec![id.clone()], count: 1, reader: None }.into()
                 }
                 _ => StreamCommand::LastIds { keys: vec![key] }.into(),
@@ -71,13 +71,13 @@ pub(super) fn supply(reply: &Reply) -> u64 {
 }
 
 /// Returns the IDs of an `XREAD`.
-fn positions(command: &Command) -> &[Deferred<Option<StreamId>>] {
+fn positions(command: &Command) -> &[Deferred<ReadPosition>] {
     if let Action::Stream(StreamCommand::Read { after, reader: None, .. }) = &command.action { after } else { &[] }
 }
 
 /// Returns whether the command is an `XREAD` with `$`.
 pub(super) fn is_unresolved(command: &Command) -> bool {
-    positions(command).contains(&Ok(None))
+    positions(command).contains(&Ok(ReadPosition::New))
 }
 
 /// Replaces each `$` by the last ID that the probe has found.
@@ -87,7 +87,7 @@ pub(super) fn resolve(command: &mut Command, probed: &[Reply]) {
         if let Reply::Array(ids) = reply
             && let [Reply::Bytes(id)] = &ids[..]
         {
-            *after = Ok(StreamId::parse(id, 0));
+            *after = Ok(StreamId::parse(id, 0).map_or(ReadPosition::New, ReadPosition::After));
         }
     }
 }

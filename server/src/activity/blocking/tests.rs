@@ -91,7 +91,9 @@ impl World {
         for effect in outcome.effects {
             match &effect {
                 _ if self.stale.is_some() => {}
-                Effect::Put { key, .. } | Effect::Delete { key } => self.changes.record(key),
+                Effect::Put { key, .. } | Effect::Delete { key } => {
+                    self.changes.record(key, skink_engine::position::Revision::ZERO)
+                }
                 Effect::Flush => self.changes.record_all(),
             }
             self.state.apply(effect, self.context);

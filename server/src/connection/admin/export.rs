@@ -13,6 +13,7 @@ use crate::redis::{ExportRequest, Shape};
 use crate::resp::Frame;
 use crate::statement::Search;
 use bytes::Bytes;
+use skink_engine::command::family::library::Library;
 use skink_engine::command::{
     Command, Entry, Head, KeyspaceCommand, Pattern, Range, RangeQuery, ReadTime, Reply, StringCommand, View, Walk,
 };
@@ -69,6 +70,19 @@ impl Snapshot {
     fn read(&self, command: &Command) -> Result<Reply, Fault> {
         let reply = self.cut.read_local(command, ReadTime { now_ms: self.now_ms, settled_ms: self.now_ms })?;
         Ok(reply.expect("no expiry is uncertain at a settled time"))
+    }
+
+    /// Returns the source of each function library.
+    fn libraries(&self) -> Result<Reply, Fault> {
+        let read = |name: Option<&str>| -> Result<Option<Bytes>, Fault> {
+            let reply = self.read(&Command::new(Space::LIBRARIES, Library::read(name)))?;
+            Ok(if let Reply::Value(version) = reply { Some(version.value) } else { None })
+        };
+        let mut sources = Vec::new();
+        for library in Library::decode_index(&read(None)?.unwrap_or_default()) {
+            sources.extend(read(Some(&library.name))?.map(Reply::Bytes));
+        }
+        Ok(Reply::Array(sources))
     }
 
     /// Returns the time of its reads, as `TIME` does.
@@ -165,6 +179,9 @@ pub(crate) fn execute(
         ExportRequest::Deliveries => read(lease, context, pipeline, |snapshot| {
             Ok((Reply::Integer(snapshot.cut.key_count_in(Space::DELIVERIES) as i64), Shape::Plain))
         }),
+        ExportRequest::Libraries => {
+            read(lease, context, pipeline, |snapshot| Ok((snapshot.libraries()?, Shape::Plain)))
+        }
         ExportRequest::End => {
             lease.close();
             pipeline.ok();

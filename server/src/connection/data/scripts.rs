@@ -12,7 +12,7 @@ use crate::connection::session::auth::Auth;
 use crate::context::ServerContext;
 use crate::proxy::stall::StallErrors;
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
-use crate::script::call::{self, Body, Call, Step};
+use crate::script::call::{self, Body, Call, Report, Step};
 use aborts::Submitter;
 use bytes::BytesMut;
 use skink_engine::command::{Footprint, Plan, Precondition};
@@ -32,6 +32,8 @@ pub(crate) struct ScriptCalls {
     trailing_commands: usize,
     /// Ends when the broker has routed the messages that delay the next submission.
     routed: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// What the answers to the next calls must tell.
+    report: Report,
 }
 
 /// Returns the call for an `EXEC`, given the step or else the reply of each of its requests.
@@ -48,6 +50,10 @@ pub(crate) fn exec_body(entries: impl IntoIterator<Item = Result<Step, Frame>>, 
 }
 
 impl ScriptCalls {
+    pub(crate) fn set_report(&mut self, report: Report) {
+        self.report = report;
+    }
+
     /// Returns whether a command can travel with the scripts before it.
     pub(crate) fn can_carry(&self, pipeline: &Pipeline, plan: &Plan) -> bool {
         pipeline.script_calls() > self.trailing_commands
@@ -70,7 +76,7 @@ impl ScriptCalls {
         let is_command = matches!(body, Body::One(Step::Command(_)));
         let user = auth.user().expect("scripts require a login");
         let rules = if user.is_unrestricted() { None } else { Some(user.rules().clone()) };
-        let call = Call { rules, version: pipeline.output().version(), watched, body };
+        let call = Call { rules, version: pipeline.output().version(), watched, body, report: self.report };
         let encoded = call::encode(&call);
         if encoded.len() > MAX_CALL_LEN {
             let reason =

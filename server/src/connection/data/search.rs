@@ -172,6 +172,11 @@ impl Scan {
         }
         let (hash, field_count) = match &self.search.output {
             SearchOutput::Count => return Ok(()),
+            SearchOutput::Records if stored.field_expiry().has_begun(slice.now_ms) => {
+                // Only a command can count the fields that are left.
+                let operation = RowOperation::Elements { types: Vec::new(), order: Order::Ascending, limit: None };
+                (slice.read(&self.command(RowCommand { key: key.clone(), operation }))?, 0)
+            }
             SearchOutput::Records => {
                 (Reply::Collection { entry: Box::new(stored.to_entry(&key, false)), elements: None }, 0)
             }

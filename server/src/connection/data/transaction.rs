@@ -138,6 +138,14 @@ impl Transaction {
         self.requests().iter().any(|queued| matches!(queued.request, Ok(Request::Script { .. })))
     }
 
+    /// Returns the queued commands on keys.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &Plan> {
+        self.requests().iter().filter_map(|queued| match &queued.request {
+            Ok(Request::Execute { command, .. }) => Some(command),
+            _ => None,
+        })
+    }
+
     /// Returns the queued requests about subscriptions.
     pub(crate) fn pubsub_requests(&self) -> impl Iterator<Item = &PubSubRequest> {
         self.requests().iter().filter_map(|queued| match &queued.request {

@@ -13,8 +13,10 @@ use crate::proxy::errors::{StepError, report_fault};
 use crate::proxy::{Mailbox, read_at_current_time};
 use crate::redis::Shape;
 use bytes::Bytes;
+use skink_engine::command::family::hash::HashOperation;
 use skink_engine::command::{
-    Action, Command, CommandError, Footprint, KeyspaceCommand, Plan, Precondition, Reply, Transaction,
+    Action, Command, CommandError, Footprint, HashCommand, KeyspaceCommand, Plan, Precondition, Reply, Stored,
+    Transaction,
 };
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyBuf, Space};
@@ -28,6 +30,9 @@ use std::sync::Arc;
 
 /// Maximum number of watched keys.
 const MAX_KEYS: usize = 65_535;
+/// The most hashes that a `WATCH` sweeps, and the most fields in each. The rest is left to the background.
+const SWEPT_HASHES: usize = 8;
+const SWEPT_FIELDS: u32 = 256;
 
 /// Which `WATCH` has failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -194,8 +199,8 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
                     return OperationResult::Watch(check_found(replica, found));
                 }
                 Ok(Ok(None)) => {
-                    let read = Command::new(database, KeyspaceCommand::Exists { keys: keys.clone() });
-                    context.proxy.read_through_log(context.plan(read), &mailbox).await.err()
+                    let settle = settling_command(replica, database, &keys);
+                    context.proxy.read_through_log(context.plan(settle), &mailbox).await.err()
                 }
                 Ok(Err(refusal)) => Some(refusal),
                 Err(_) => return OperationResult::Close,
@@ -207,8 +212,28 @@ fn read_revisions(context: &Rc<ThreadContext>, database: Space, keys: Vec<Bytes>
     })
 }
 
-/// Returns the current revisions of `keys`, or `None` if a key's expiry is in doubt. A nonzero `settled_ms` is a time
-/// that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
+/// Returns a command that settles in the log which keys have expired. It also sweeps the expired fields of hashes, which
+/// would otherwise abort `EXEC` although they have expired before `WATCH`.
+fn settling_command(replica: &Replica, database: Space, keys: &[Bytes]) -> Command {
+    let (store, now_ms) = (replica.engine().store(), replica.read_time().now_ms);
+    let has_expired_fields = |key: &&Bytes| {
+        let has_begun = |stored: Option<Stored<'_>>| stored.is_some_and(|it| it.field_expiry().has_begun(now_ms));
+        replica.admission().allows_cleanup() && store.read(Key::new(database, key), now_ms, has_begun).unwrap_or(false)
+    };
+    let sweep = |key: &Bytes| {
+        Command::new(
+            database,
+            HashCommand { key: key.clone(), operation: HashOperation::Sweep { limit: SWEPT_FIELDS } },
+        )
+    };
+    match Vec::from_iter(keys.iter().filter(has_expired_fields).take(SWEPT_HASHES).map(sweep)) {
+        sweeps if sweeps.is_empty() => Command::new(database, KeyspaceCommand::Exists { keys: keys.to_vec() }),
+        sweeps => Transaction::of(sweeps).into(),
+    }
+}
+
+/// Returns the current revisions of `keys`, or `None` if a key's expiry is in doubt or it has expired fields. A nonzero
+/// `settled_ms` is a time that the replicated log was advanced to for these keys; expiry is then evaluated at that time.
 fn revisions(
     replica: &Replica,
     view: &ReadView,
@@ -220,7 +245,8 @@ fn revisions(
         let read = |key: &Bytes| {
             view.read(replica.engine(), Key::new(database, key), |stored| {
                 let stored = stored.filter(|stored| stored.is_visible_at(time.settled_ms));
-                let is_certain = settled_ms > 0 || !stored.is_some_and(|stored| time.doubts(&stored));
+                let is_changing = |it: Stored<'_>| time.doubts(&it) || it.field_expiry().has_begun(time.now_ms);
+                let is_certain = settled_ms > 0 || !stored.is_some_and(is_changing);
                 let key = KeyBuf::new(database, key.clone());
                 is_certain.then(|| Precondition { key, revision: stored.map(|stored| stored.revision) })
             })

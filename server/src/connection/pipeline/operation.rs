@@ -13,6 +13,7 @@ use crate::proxy::stall::StallErrors;
 use crate::proxy::throttle::Permit;
 use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::Shape;
+use crate::redis::TrackingOptions;
 use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::ReadTime;
@@ -69,6 +70,8 @@ pub(crate) enum OperationResult {
     Transferred(Box<Transfer>, Frame),
     /// A reply.
     Frame(Frame),
+    /// Another replica has the connection to which `CLIENT TRACKING` redirects, with these options.
+    Redirected(Box<TrackingOptions>),
     /// A request about subscriptions, or `EXEC`, has what it waited for.
     Prepared(Box<Prepared>, Next),
     /// The current revisions of the keys to watch, or the error reply.

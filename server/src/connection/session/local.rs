@@ -7,6 +7,7 @@
 use super::Session;
 use super::auth::Auth;
 use super::pubsub::Prepared;
+use super::tracking::Tracking;
 use crate::activity::clients::Client;
 use crate::activity::pubsub::subscriptions::Subscriptions;
 use crate::auth::user::User;
@@ -55,6 +56,7 @@ pub(crate) struct Local<'a> {
     pub(crate) session: &'a Session,
     pub(crate) auth: &'a mut Auth,
     pub(crate) subscriptions: &'a mut Subscriptions,
+    pub(crate) tracking: &'a Tracking,
     /// Required for a request about subscriptions.
     pub(crate) prepared: Option<&'a mut Prepared>,
 }
@@ -92,6 +94,8 @@ impl Local<'_> {
                 [] => Frame::Null,
                 name => Frame::bulk(Bytes::copy_from_slice(name)),
             },
+            R::ClientGetRedirect => self.tracking.redirect(),
+            R::ClientTrackingInfo => self.tracking.describe(),
             R::ClientInfo => Frame::bulk(self.client.describe()),
             R::ClientList(filter) => Frame::bulk(self.server.clients.list(&filter, self.client)),
         }

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `CLIENT LIST`, `KILL` and `UNBLOCK` | The replica sends its peers an [`Inquiry`], and adds their [`Findings`]. |
 //! | The count of `PUBLISH` | The replica polls its peers for their subscriptions, so that no publisher waits. |
+//! | `CLIENT TRACKING` with `REDIRECT` | The replica of the target starts to report changes to it. |
 //!
 //! Both types are sent in their postcard encoding, so changing them needs a new cluster version.
 
@@ -15,6 +16,7 @@ use crate::activity::blocking::registry::Registry as Waiters;
 use crate::activity::clients::{Client, Clients};
 use crate::activity::pubsub::remote::Census;
 use crate::activity::pubsub::{Broker, MAX_NOTE_BYTES};
+use crate::activity::tracking::Tracker;
 use crate::redis::ClientFilter;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -30,8 +32,16 @@ const CENSUS_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum Inquiry {
     List(ClientFilter),
     Kill(ClientFilter),
-    Unblock { id: u64, with_error: bool },
+    Unblock {
+        id: u64,
+        with_error: bool,
+    },
     Subscriptions,
+    /// Report the changes of keys with these prefixes to the client with this ID.
+    Redirect {
+        id: u64,
+        prefixes: Vec<Bytes>,
+    },
 }
 
 /// The answer to an [`Inquiry`]. The fields that it does not concern are empty.
@@ -39,7 +49,7 @@ pub(crate) enum Inquiry {
 pub(crate) struct Findings {
     /// The lines of `CLIENT LIST`.
     pub(crate) lines: String,
-    /// The number of clients that were killed or unblocked.
+    /// The number of clients that were killed, unblocked or redirected to.
     pub(crate) count: u32,
     subscriptions: Census,
 }
@@ -50,6 +60,7 @@ pub(crate) struct MasterClients<'a> {
     pub(crate) clients: &'a Clients,
     pub(crate) waiters: &'a Mutex<Waiters>,
     pub(crate) broker: &'a Broker,
+    pub(crate) tracker: &'a Tracker,
 }
 
 impl MasterClients<'_> {
@@ -93,6 +104,10 @@ impl MasterClients<'_> {
                 findings.count = (self.clients.is_of_master(id) && self.waiters.lock().unblock(id, with_error)).into();
             }
             Some(Inquiry::Subscriptions) => findings.subscriptions = self.broker.census(),
+            Some(Inquiry::Redirect { id, prefixes }) => {
+                let client = self.clients.get(id).filter(|_| self.clients.is_of_master(id));
+                findings.count = client.is_some_and(|it| self.tracker.add_remote_redirect(&it, &prefixes)).into();
+            }
             None => {}
         }
         encode(&findings)

@@ -3,7 +3,7 @@
 use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::invalid;
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT};
-use crate::redis::table::Release::{self, V0_2, V0_3, V0_4};
+use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_6};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{
     AdminRequest, CommandFilter, CommandQuery, ConnectionRequest, ExportRequest, Request, RequestError, ServerQuery,
@@ -153,6 +153,11 @@ const EXPORT_SUBCOMMANDS: &[CommandSpec] = &[
         AFTER_ALL,
         "Counts the snapshot's open deliveries.",
         |_| Ok(ExportRequest::Deliveries.into()),
+    ),
+    row(V0_6, "export|functions", 2, READ.and(Flags::REVEALS_ALL)).runs(
+        AFTER_ALL,
+        "Returns the source of each function library in the snapshot.",
+        |_| Ok(ExportRequest::Libraries.into()),
     ),
     row(V0_3, "export|end", 2, READ).runs(AFTER_ALL, "Releases the snapshot.", |_| Ok(ExportRequest::End.into())),
     row(V0_2, "export|help", 2, ANY_TIME).help(),

@@ -43,11 +43,18 @@ impl ArgumentReader {
     }
 
     /// Parses `cursor [MATCH pattern] [COUNT count]`.
-    pub(super) fn member_scan(mut self) -> Result<MemberScan, RequestError> {
+    pub(super) fn member_scan(self) -> Result<MemberScan, RequestError> {
+        self.field_scan().map(|(scan, _)| scan)
+    }
+
+    /// Like [`ArgumentReader::member_scan`], and returns whether the option `NOVALUES` is there.
+    pub(super) fn field_scan(mut self) -> Result<(MemberScan, bool), RequestError> {
         let cursor = cursor(&self.required()?)?;
         Ok(match ScanOptions::parse(self) {
-            Ok(ScanOptions { limit, pattern, .. }) => MemberScan { cursor, limit, pattern, error: None },
-            Err(error) => MemberScan { cursor, limit: 0, pattern: None, error: Some(error.without_code()) },
+            Ok(ScanOptions { limit, pattern, omits_values, .. }) => {
+                (MemberScan { cursor, limit, pattern, error: None }, omits_values)
+            }
+            Err(error) => (MemberScan { cursor, limit: 0, pattern: None, error: Some(error.without_code()) }, false),
         })
     }
 

@@ -5,7 +5,7 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::{invalid, quote};
 use crate::redis::request::{ClientAttribute, Credentials, Hello, Password, ReplyMode};
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT, Rules, WaitsFor};
-use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_5};
+use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_5, V0_6};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{ConnectionRequest, LocalRequest, RequestError, ServerQuery};
 use crate::resp::{Frame, ProtocolVersion, parse_integer};
@@ -82,6 +82,29 @@ const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
         .runs(LOCAL, "Accepted, but has no effect.", accept_switch)
         .in_categories(&["admin", "slow", "dangerous", "connection"]),
     row(V0_2, "client|no-touch <ON|OFF>", 3, ANY_TIME).runs(LOCAL, "Accepted, but has no effect.", accept_switch),
+    row(
+        V0_6,
+        "client|tracking <ON|OFF> [REDIRECT id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+        -3,
+        ANY_TIME,
+    )
+    .runs(
+        AFTER_ALL,
+        "Turns the invalidation messages for a client-side cache on or off.",
+        super::tracking::tracking,
+    ),
+    row(V0_6, "client|caching <YES|NO>", 3, ANY_TIME).runs(
+        AT_ONCE.in_multi(InMulti::Ignored),
+        "Says whether to track the keys of the next command or transaction.",
+        super::tracking::caching,
+    ),
+    row(V0_6, "client|getredir", 2, ANY_TIME).runs(
+        LOCAL,
+        "Returns the ID of the connection that gets this one's invalidations.",
+        |_| Ok(LocalRequest::ClientGetRedirect.into()),
+    ),
+    row(V0_6, "client|trackinginfo", 2, ANY_TIME)
+        .runs(REPORT, "Returns the options of tracking.", |_| Ok(LocalRequest::ClientTrackingInfo.into())),
     row(V0_4, "client|reply <ON|OFF|SKIP>", 3, ANY_TIME).runs(
         AT_ONCE,
         "Turns replies on or off, or skips the next one.",

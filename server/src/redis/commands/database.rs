@@ -51,7 +51,7 @@ const DEFAULT_SCAN_COUNT: u32 = 10;
 
 fn scan(mut reader: ArgumentReader) -> Parsed {
     let cursor = cursor(&reader.required()?)?;
-    let ScanOptions { limit, pattern, type_name } = ScanOptions::parse(reader)?;
+    let ScanOptions { limit, pattern, type_name, .. } = ScanOptions::parse(reader)?;
     execute(DatabaseCommand::Scan { cursor, limit, pattern, type_name })
 }
 
@@ -65,12 +65,22 @@ pub(super) struct ScanOptions {
     pub(super) limit: u32,
     pub(super) pattern: Option<Pattern>,
     type_name: Option<Bytes>,
+    /// Whether `HSCAN` has the option `NOVALUES`.
+    pub(super) omits_values: bool,
 }
 
 impl ScanOptions {
     pub(super) fn parse(mut reader: ArgumentReader) -> Result<ScanOptions, RequestError> {
         let (mut limit, mut pattern, mut type_name) = (DEFAULT_SCAN_COUNT, None, None);
+        let mut omits_values = false;
         while let Some(option) = reader.next() {
+            if is_keyword(&option, "NOVALUES") {
+                if reader.spec().name != "hscan" {
+                    return Err(invalid("NOVALUES option can only be used in HSCAN"));
+                }
+                omits_values = true;
+                continue;
+            }
             let value = reader.required()?;
             if is_keyword(&option, "MATCH") {
                 pattern = glob(value);
@@ -86,7 +96,7 @@ impl ScanOptions {
                 return Err(RequestError::Syntax);
             }
         }
-        Ok(ScanOptions { limit, pattern, type_name })
+        Ok(ScanOptions { limit, pattern, type_name, omits_values })
     }
 }
 

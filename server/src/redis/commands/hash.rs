@@ -8,7 +8,7 @@ use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use skink_engine::command::HashCommand;
 use skink_engine::command::family::hash::{HashOperation as Op, Parts};
 
-const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+pub(super) const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
     Row { since, group: "hash", usage, arity, flags }
 }
 
@@ -53,11 +53,21 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             reader.sample_with("WITHVALUES").map(|(sample, with_values)| Op::Random { sample, with_values })
         })
     }),
-    row(V0_3, "hscan key cursor [MATCH pattern] [COUNT count]", -3, READ)
-        .on_key("Iterates over the fields.", |reader| on_key(reader, |reader| reader.member_scan().map(Op::Scan))),
+    row(V0_3, "hscan key cursor [MATCH pattern] [COUNT count] [NOVALUES]", -3, READ).on_key(
+        "Iterates over the fields.",
+        |reader| {
+            on_key(reader, |reader| {
+                let (scan, omits_values) = reader.field_scan()?;
+                Ok(if omits_values { Op::ScanFields(scan) } else { Op::Scan(scan) })
+            })
+        },
+    ),
 ];
 
-fn on_key(mut reader: ArgumentReader, parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>) -> Parsed {
+pub(super) fn on_key(
+    mut reader: ArgumentReader,
+    parse: impl FnOnce(ArgumentReader) -> Result<Op, RequestError>,
+) -> Parsed {
     execute(HashCommand { key: reader.required()?, operation: parse(reader)? })
 }
 

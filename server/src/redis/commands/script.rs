@@ -1,6 +1,7 @@
 //! Lua scripts: `EVAL`, its relatives, and `SCRIPT`.
 
 use super::READ;
+use super::function::FunctionRequest;
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::key_specs::KeySpec;
@@ -36,8 +37,10 @@ pub enum ScriptRequest {
     Exists(Vec<Bytes>),
     /// `SCRIPT FLUSH`.
     Flush,
-    /// `SCRIPT KILL`.
+    /// `SCRIPT KILL` or `FUNCTION KILL`.
     Kill,
+    /// A subcommand of `FUNCTION`, other than `KILL`.
+    Function(FunctionRequest),
 }
 
 /// How a request names its script.
@@ -47,13 +50,15 @@ pub enum ScriptName {
     Source(Bytes),
     /// By the SHA-1 digest of its source, in hexadecimal.
     Digest(Bytes),
+    /// By the name of a function in a library.
+    Function(Bytes),
 }
 
-const SCRIPTING: Flags = Flags::NEEDS_DATABASE;
-const WRITES: &[KeySpec] = &[KeySpec::writes(2, -1).counted()];
-const READS: &[KeySpec] = &[KeySpec::reads(2, -1).counted()];
+pub(super) const SCRIPTING: Flags = Flags::NEEDS_DATABASE;
+pub(super) const WRITES: &[KeySpec] = &[KeySpec::writes(2, -1).counted()];
+pub(super) const READS: &[KeySpec] = &[KeySpec::reads(2, -1).counted()];
 
-const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
+pub(super) const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> Row {
     Row { since, group: "scripting", usage, arity, flags }
 }
 
@@ -99,11 +104,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     row(V0_3, "script|help", 2, SCRIPTING).help(),
 ];
 
-fn request(request: ScriptRequest) -> Parsed {
+pub(super) fn request(request: ScriptRequest) -> Parsed {
     Ok(Request::Script { database: Space::DEFAULT, request })
 }
 
-fn run(mut reader: ArgumentReader, name: fn(Bytes) -> ScriptName) -> Parsed {
+pub(super) fn run(mut reader: ArgumentReader, name: fn(Bytes) -> ScriptName) -> Parsed {
     let script = name(reader.required()?);
     let count = u64::try_from(reader.integer()?).map_err(|_| invalid("Number of keys can't be negative"))?;
     let keys = reader.take(count).map_err(|_| invalid("Number of keys can't be greater than number of args"))?;

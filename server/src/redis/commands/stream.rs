@@ -9,7 +9,7 @@ use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources, quote};
 use skink_engine::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress,
-    Reader, StreamId, StreamOperation as Op, Trim,
+    ReadPosition, Reader, StreamId, StreamOperation as Op, Trim,
 };
 use skink_engine::command::{Order, StreamCommand};
 use std::time::Duration;
@@ -310,7 +310,9 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
     // With an invalid ID, or one that asks for a consumer's history, there is a reply in any state.
     let (awaited, may_wait) = match &reader {
         None => (Awaited::Entry, after.iter().all(Result::is_ok)),
-        Some(reader) => (Awaited::GroupEntry(reader.group.clone()), after.iter().all(|id| *id == Ok(None))),
+        Some(reader) => {
+            (Awaited::GroupEntry(reader.group.clone()), after.iter().all(|id| *id == Ok(ReadPosition::New)))
+        }
     };
     let command = |keys| StreamCommand::Read { keys, after, count, reader };
     match timeout {
@@ -319,19 +321,22 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
     }
 }
 
-fn read_position(text: &[u8], is_for_group: bool) -> Checked<Option<StreamId>> {
+fn read_position(text: &[u8], is_for_group: bool) -> Checked<ReadPosition> {
     match (text, is_for_group) {
-        (b"$", false) | (b">", true) => Ok(None),
-        (b"$", true) => Err(invalid(
-            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
-             specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result \
+        (b"$", false) | (b">", true) => Ok(ReadPosition::New),
+        (b"+", false) => Ok(ReadPosition::Last),
+        ([sign @ (b'$' | b'+')], true) => Err(invalid(format!(
+            "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result \
              set.",
-        )),
+            char::from(*sign)
+        ))),
         (b">", false) => Err(invalid(
             "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
         )),
         // Redis takes the highest id for `>`.
-        _ => Ok(Some(id(text)?).filter(|id| !is_for_group || *id != StreamId::MAX)),
+        _ if is_for_group && id(text)? == StreamId::MAX => Ok(ReadPosition::New),
+        _ => id(text).map(ReadPosition::After),
     }
 }
 

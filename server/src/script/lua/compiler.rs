@@ -1,6 +1,7 @@
 //! Compiles scripts, and caches the most recently used ones.
 
 use super::errors::{SCRIPT_CHUNK, excerpt};
+use super::function::Callee;
 use super::{Sha, dialect, literals};
 use crate::redis::{RequestError, invalid};
 use mlua::chunk::{ChunkMode, Compiler};
@@ -11,17 +12,21 @@ use std::collections::HashMap;
 pub const MAX_SOURCE_LEN: usize = 256 << 10;
 pub(super) const MAX_CACHED_SCRIPTS: usize = 2048;
 const MAX_CACHED_BYTECODE_LEN: usize = 8 << 20;
+/// The flags of scripts and functions, in the order in which Redis lists them. Only `no-writes` has an effect.
+pub(super) const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-/// A compiled script.
+/// A compiled script or function library.
 #[derive(Debug, Clone)]
 pub struct Script {
-    /// Whether the shebang has the flag `no-writes`.
+    /// Whether the shebang, or the function that it calls, has the flag `no-writes`.
     pub is_read_only: bool,
     /// Whether the source starts with a `#!lua` line.
     pub has_shebang: bool,
     pub(super) function: Function,
     pub(crate) sha: Sha,
-    bytecode_len: usize,
+    /// For `FCALL`: the function to call.
+    pub(crate) callee: Option<Box<Callee>>,
+    pub(super) bytecode_len: usize,
 }
 
 impl Script {
@@ -32,20 +37,34 @@ impl Script {
             if has_shebang { memchr::memchr(b'\n', source).ok_or(invalid("Invalid script shebang"))? } else { 0 };
         let (shebang, body) = source.split_at(start);
         let is_read_only = has_shebang && forbids_writes(&String::from_utf8_lossy(shebang))?;
+        let script = Script::of_body(lua, sha, body, "script (new function): user_script")?;
+        Ok(Script { is_read_only, has_shebang, ..script })
+    }
+
+    /// Compiles a library, whose first line has been checked.
+    pub(super) fn compile_library(lua: &Lua, id: Sha, source: &[u8]) -> Result<Script, RequestError> {
+        check_source_len(source)?;
+        let body = &source[memchr::memchr(b'\n', source).unwrap_or(source.len())..];
+        Ok(Script { has_shebang: true, ..Script::of_body(lua, id, body, "function: user_function")? })
+    }
+
+    /// `what` names the code in an error.
+    fn of_body(lua: &Lua, sha: Sha, body: &[u8], what: &str) -> Result<Script, RequestError> {
         let body = dialect::translate(body);
         // Luau would silently take it for the end of the source.
         if body.contains(&0) {
-            return Err(invalid("Error compiling script (new function): NUL byte outside a string or comment"));
+            let kind = what.split(':').next().unwrap_or(what);
+            return Err(invalid(format!("Error compiling {kind}: NUL byte outside a string or comment")));
         }
         let (function, bytecode_len) = load(lua, &body).map_err(|error| {
             let message = match error {
                 mlua::Error::SyntaxError { message, .. } => message,
                 other => other.to_string(),
             };
-            invalid(format!("Error compiling script (new function): user_script:{}", excerpt(message.as_bytes())))
+            invalid(format!("Error compiling {what}:{}", excerpt(message.as_bytes())))
         })?;
         dialect::quoted_strings(&body).for_each(literals::add);
-        Ok(Script { is_read_only, has_shebang, function, sha, bytecode_len })
+        Ok(Script { is_read_only: false, has_shebang: false, function, sha, callee: None, bytecode_len })
     }
 }
 
@@ -81,7 +100,7 @@ fn forbids_writes(shebang: &str) -> Result<bool, RequestError> {
         for flag in flags.split_terminator(',') {
             match flag {
                 "no-writes" => is_read_only = true,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ if FLAGS.contains(&flag) => {}
                 _ => return Err(error("Unexpected flag in script shebang", flag)),
             }
         }

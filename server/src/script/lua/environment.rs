@@ -1,5 +1,6 @@
 //! The global variables of scripts: runs the prelude, and supplies the functions that it cannot express in Lua.
 
+use super::compiler::FLAGS;
 use super::direct::{self, Stack};
 use super::errors::{self, PRELUDE_CHUNK};
 use super::limits::Reservation;
@@ -14,8 +15,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 pub(super) struct Environment {
-    /// The function that the prelude returns.
+    /// The functions that the prelude returns: for scripts and functions, and for the top level of a library.
     pub(super) runner: Function,
+    pub(super) loader: Function,
     globals: Table,
     input_names: [LuaString; 2],
     random_state: Rc<Cell<u64>>,
@@ -53,9 +55,10 @@ impl Environment {
         let number = REDIS_VERSION.split('.').flat_map(str::parse::<u32>).fold(0, |number, part| number << 8 | part);
         native.raw_set("version", REDIS_VERSION)?;
         native.raw_set("version_number", number)?;
-        let runner = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_CHUNK).call(native)?;
+        native.raw_set("flags", lua.create_table_from(FLAGS.map(|flag| (flag, true)))?)?;
+        let (runner, loader) = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_CHUNK).call(native)?;
         let input_names = [lua.create_string("KEYS")?, lua.create_string("ARGV")?];
-        Ok(Environment { runner, globals: lua.globals(), input_names, random_state })
+        Ok(Environment { runner, loader, globals: lua.globals(), input_names, random_state })
     }
 
     /// Sets `KEYS`, `ARGV` and the random seed for the next script, and freezes the globals. With `direct`, it tries
@@ -67,8 +70,29 @@ impl Environment {
         keys: &[Bytes],
         arguments: &[Bytes],
     ) -> mlua::Result<()> {
+        self.enter_with(lua, self.tables(lua, direct, [keys, arguments])?)
+    }
+
+    /// Like [`Environment::enter`], for a library, which has neither `KEYS` nor `ARGV`.
+    pub(super) fn enter_library(&self, lua: &Lua) -> mlua::Result<()> {
+        self.enter_with(lua, [Value::Nil, Value::Nil])
+    }
+
+    /// Returns the tables of the keys and of the arguments.
+    #[inline]
+    pub(super) fn tables(
+        &self,
+        lua: &Lua,
+        direct: Option<&Run<'_>>,
+        inputs: [&[Bytes]; 2],
+    ) -> mlua::Result<[Value; 2]> {
+        Ok([sequence(lua, direct, inputs[0])?, sequence(lua, direct, inputs[1])?])
+    }
+
+    #[inline]
+    fn enter_with(&self, lua: &Lua, inputs: [Value; 2]) -> mlua::Result<()> {
         self.random_state.set(rand::random());
-        self.set_inputs(lua, [sequence(lua, direct, keys)?, sequence(lua, direct, arguments)?])?;
+        self.set_inputs(lua, inputs)?;
         self.globals.set_readonly(true);
         // Lets the prelude call builtins directly. Code that is loaded under this flag keeps the globals that it finds,
         // so it is set only during a run: making the table writable clears it.

@@ -103,6 +103,12 @@ fn line_at(lua: &Lua, level: usize) -> Option<usize> {
     })?
 }
 
+/// Returns the text of an error that a library or its function did not catch. Redis has another chunk name for those.
+pub(super) fn in_library(message: &Value) -> String {
+    let message = message.as_string().map(|message| message.as_bytes());
+    excerpt(message.as_deref().unwrap_or(b"ERR unknown error")).replacen("user_script:", "user_function:", 1)
+}
+
 /// Returns the reply for an error that the script did not catch.
 pub(super) fn reply(message: &Value, sha: &Sha, line: Option<usize>) -> String {
     let message = message.as_string().map(|message| message.as_bytes());

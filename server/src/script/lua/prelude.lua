@@ -1,4 +1,4 @@
--- Turns Luau's globals into those of a Redis script, freezes them, and returns the function that runs a script.
+-- Turns Luau's globals into those of a Redis script, freezes them, and returns the functions that run scripts.
 
 local native = ...
 local call, translate = native.call, native.translate
@@ -211,6 +211,66 @@ end
 
 function redis.debug() end
 
+-- Function libraries.
+
+-- The functions of the library that is being loaded, both in order and by their names in lower case.
+local registered
+-- The bytes of their names and descriptions.
+local registered_len
+
+local function argument_error(name, kind)
+    return name .. " argument given to redis.register_function must be a " .. kind
+end
+
+local function named_arguments(arguments)
+    expect(type(arguments) == "table", "calling redis.register_function with a single argument is only applicable to "
+        .. "Lua table (representing named arguments).")
+    local flags = {}
+    for key, value in next, arguments do
+        if key == "function_name" or key == "description" then
+            expect(type(value) == "string", argument_error(key, "string"))
+        elseif key == "callback" then
+            expect(type(value) == "function", argument_error(key, "function"))
+        else
+            expect(key == "flags", "unknown argument given to redis.register_function")
+            expect(type(value) == "table",
+                "flags argument to redis.register_function must be a table representing function flags")
+            for _, flag in ipairs(value) do
+                expect(native.flags[flag], "unknown flag given")
+                flags[flag] = true
+            end
+        end
+    end
+    local name, callback = rawget(arguments, "function_name"), rawget(arguments, "callback")
+    expect(name, "redis.register_function must get a function name argument")
+    expect(callback, "redis.register_function must get a callback argument")
+    return name, callback, flags, rawget(arguments, "description")
+end
+
+local no_flags = {}
+
+function redis.register_function(...)
+    expect(registered, "redis.register_function can only be called on FUNCTION LOAD command")
+    local count, name, callback, flags, description = select("#", ...), ...
+    if count == 1 then
+        name, callback, flags, description = named_arguments(name)
+    else
+        expect(count == 2, "wrong number of arguments to redis.register_function")
+        expect(type(name) == "string", "first argument to redis.register_function must be a string")
+        expect(type(callback) == "function", "second argument to redis.register_function must be a function")
+        flags = no_flags
+    end
+    expect(#name <= 1024, "a function's name may have at most 1024 bytes")
+    expect(find(name, "^[%w_]+$"),
+        "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long")
+    local key = string.lower(name)
+    expect(not registered[key], "Function already exists in the library")
+    registered_len += #name + #(description or "")
+    expect(registered_len <= 131072, "the names and descriptions of a library's functions exceed 128 KiB")
+    local entry = { name = name, callback = callback, flags = flags, description = description }
+    registered[key], registered[#registered + 1] = entry, entry
+end
+
 -- The sandbox.
 
 setmetatable(_G, {
@@ -242,12 +302,26 @@ local function locate(value)
     return translate(value)
 end
 
--- Returns whether the script succeeded, its result or error text, and the line of the error.
-return function(script)
-    error_line = nil
-    local succeeded, result = luau.xpcall(script, locate)
+-- Returns whether the script or function succeeded, its result or error text, and the line of the error.
+local function run(script, ...)
+    -- The loading of a library may have been aborted.
+    error_line, registered = nil, nil
+    local succeeded, result = luau.xpcall(script, locate, ...)
     if not succeeded then
         result = type(result) == "table" and error_text(result) or "ERR " .. tostring(translate(result))
     end
     return succeeded, result, error_line
 end
+
+-- Runs the top level of a library. Returns whether it succeeded, and its functions or its error text.
+local function load(library)
+    local functions = {}
+    local succeeded, result = run(function()
+        registered, registered_len = functions, 0
+        library()
+    end)
+    registered = nil
+    return succeeded, succeeded and functions or result
+end
+
+return run, load

@@ -208,7 +208,7 @@ fn provides_the_redis_api_and_lua_5_1() {
         "redis.acl_check_cmd('get', 'public') and redis.acl_check_cmd('get', 'private') == false",
         "redis.replicate_commands() and pcall(redis.set_repl, redis.REPL_NONE) and not pcall(redis.set_repl, 4)",
         "pcall(redis.log, redis.LOG_WARNING, 'a', nil, 1) and not pcall(redis.log, 4, 'a')",
-        "redis.REDIS_VERSION_NUM == 0x70200",
+        "redis.REDIS_VERSION_NUM == 0x70400",
         "tostring(0.1 + 0.2) == '0.3' and tostring(1e14) == '1e+14' and 10 / 2 .. '' == '5'",
         "table.getn({1}) + math.mod(7, 4) + math.pow(2, 2) == 8 and string.gfind('ab', '.')() == 'a'",
         "('a-b'):gsub('%-', '%%%-%0') == 'a%--b'",

@@ -19,6 +19,7 @@ use super::migration::{CLOCK_TOLERANCE_MS, Difference, Failure, GROUP_BYTES, Mig
 use super::writers::{CHANGES, Info};
 use super::writes::{is_staging_key, staging_key};
 use crate::client::{ConnectArguments, ErrorCode, RedisUrl, Reply, Timeouts};
+use crate::config::cli::Existing;
 use crate::config::cli::MigrationArguments;
 use crate::dump::pages::PageError;
 use crate::terminal::numbers::{milliseconds, thousands};
@@ -146,6 +147,7 @@ impl Follower {
 
     fn run(&mut self) -> Result<(), Cause> {
         say("copying all keys; keep the application running until the import is ready");
+        self.migration.copy_libraries(Existing::Replace)?;
         self.pass(Pass::Copy)?;
         loop {
             let round = self.round()?;
@@ -467,6 +469,8 @@ impl Follower {
     fn finish(&mut self) -> Result<bool, Cause> {
         let started = Instant::now();
         say("finishing: copying the last changes");
+        // Tracking does not report changes to libraries.
+        let uncopied_libraries = self.migration.copy_libraries(Existing::Replace)?;
         self.observe()?;
         let changes = self.info.number(CHANGES);
         if self.doubt.lengths {
@@ -486,6 +490,8 @@ impl Follower {
         let is_written = self.info.number(CHANGES) > changes && self.info.databases().all(|it| self.is_copied(it));
         let obstacle = if !found.differing.is_empty() {
             "the keys above have changed since the confirmation, or cannot be copied".into()
+        } else if uncopied_libraries > 0 {
+            "the function libraries above cannot be copied; correct or delete them at the source".into()
         } else if is_written {
             "a client has written to the source since the confirmation".into()
         } else if self.audit.has_blocked_clients() {

@@ -3,10 +3,12 @@
 //! Small keys are read many at a time. Any other key, and any key for which that fails, is read on its own and in
 //! pages; only that path explains an error.
 
+use super::libraries::{self, Libraries};
 use super::writers::{Info, WriterDetector};
 use crate::client::{Budget, Client, Collection, ErrorCode, Reply, elements_of};
 use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
+use crate::terminal::report;
 use skink_engine::command::{MAX_KEY_LEN, MAX_REPLY_LEN, max_member_len};
 use skink_engine::key::ValueType;
 use std::time::SystemTime;
@@ -179,6 +181,19 @@ impl Keyspace<'_> {
         detector.check_size(*database, server.size()?)
     }
 
+    /// Returns the function libraries. A user who may not list them is warned if there are any.
+    pub fn libraries(&mut self) -> Result<Libraries, PageError> {
+        match self.request(&libraries::LIST) {
+            Err(Refused(text)) if concerns_request(&text) => {
+                if self.info()?.number("number_of_libraries") > 0 {
+                    report::warn(&format!("the source's function libraries are not copied: {text}"));
+                }
+                Ok(Libraries::new())
+            }
+            reply => libraries::parse(&reply?).ok_or(Unexpected),
+        }
+    }
+
     /// Returns the number of keys.
     pub fn size(&mut self) -> Result<u64, PageError> {
         unsigned(&self.request(&[b"DBSIZE"])?).ok_or(Unexpected)
@@ -272,8 +287,8 @@ impl Keyspace<'_> {
             };
             self.check(&value, &mut Rebuild::default()).ok().map(|()| value)
         };
-        let values: Vec<_> = infos.iter().zip(replies).map(decode).collect();
-        let checks = self.check_fields(infos.iter().zip(values.iter().map(Option::as_ref)))?;
+        let mut values: Vec<_> = infos.iter().zip(replies).map(decode).collect();
+        let checks = self.add_field_expiries(infos.iter().zip(values.iter_mut().map(Option::as_mut)))?;
         Ok(values.into_iter().zip(checks).map(|(value, check)| check.ok().and(value)).collect())
     }
 
@@ -288,10 +303,10 @@ impl Keyspace<'_> {
         let this = std::cell::RefCell::new(self);
         let mut rebuild = Rebuild::default();
         let mut source = |request: &[&[u8]]| this.borrow_mut().request(request);
-        let mut checked = |value: Value| {
+        let mut checked = |mut value: Value| {
             let mut this = this.borrow_mut();
             this.check(&value, &mut rebuild)?;
-            this.check_fields([(info, Some(&value))].into_iter())?.pop().transpose()?;
+            this.add_field_expiries([(info, Some(&mut value))].into_iter())?.pop().transpose()?;
             write(value)
         };
         if value_type == ValueType::String {
@@ -304,7 +319,7 @@ impl Keyspace<'_> {
     fn check(&self, value: &Value, rebuild: &mut Rebuild) -> Result<(), PageError> {
         match value {
             Value::String(string) if string.len() > self.max_value_len => Err(Unsupported(self.too_long())),
-            Value::String(_) => Ok(()),
+            Value::String(_) | Value::Library(_) => Ok(()),
             Value::Part(part) if part.elements.is_empty() => Err(Unexpected),
             Value::Part(Part { value_type, elements, .. }) => {
                 check_lengths(*value_type, elements, self.max_value_len).map_err(|_| Unsupported(self.too_long()))?;
@@ -322,10 +337,10 @@ impl Keyspace<'_> {
         )
     }
 
-    /// Checks, for each value, that it has no hash fields that expire.
-    fn check_fields<'a>(
+    /// Adds their expiry times to the fields of those values that are hashes. Returns a result for each value.
+    fn add_field_expiries<'a>(
         &mut self,
-        values: impl Iterator<Item = (&'a KeyInfo, Option<&'a Value>)>,
+        values: impl Iterator<Item = (&'a KeyInfo, Option<&'a mut Value>)>,
     ) -> Result<Vec<Result<(), PageError>>, PageError> {
         let hashes = Vec::from_iter(values.map(|(info, value)| match value {
             Some(Value::Part(Part { value_type: ValueType::Hash, elements, .. })) if self.has_field_expiry => {
@@ -333,19 +348,14 @@ impl Keyspace<'_> {
             }
             _ => None,
         }));
-        let requests = hashes.iter().map(|hash| {
-            let Some((key, count, elements)) = hash else { return Vec::new() };
-            let fields = elements.iter().filter_map(|element| element.first()).map(Vec::as_slice);
-            [b"HPEXPIRETIME".as_slice(), key, b"FIELDS", count.as_bytes()].into_iter().chain(fields).collect()
+        let replies = self.pipeline(hashes.iter().map(|hash| match hash {
+            Some((key, count, elements)) => pages::field_expiry_request(key, count, elements),
+            None => Vec::new(),
+        }))?;
+        let results = hashes.into_iter().zip(replies).map(|(hash, reply)| {
+            hash.map_or(Ok(()), |(.., elements)| pages::add_field_expiries(elements, reply, self.shift_ms))
         });
-        let check = |reply| match reply {
-            Reply::Error(text) => Err(Refused(text)),
-            Reply::Array(times) if times.iter().any(|time| unsigned(time).is_some()) => Err(Unsupported(
-                "the hash has fields with an expiry (TTL), which Skink lacks; remove it with HPERSIST".into(),
-            )),
-            _ => Ok(()),
-        };
-        Ok(self.pipeline(requests)?.into_iter().map(check).collect())
+        Ok(results.collect())
     }
 }
 

@@ -11,6 +11,7 @@
 
 use super::BATCH_BYTES;
 use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigned};
+use super::libraries::{self, Libraries};
 use super::routed::Routed;
 use super::source::Source;
 use super::target::{self, Batch, Target, TargetError};
@@ -18,13 +19,13 @@ use super::writes::{Writes, is_staging_key};
 use crate::client::{AccessError, ConnectArguments, ErrorCode, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
 use crate::dump::pages::{self, PageError};
-use crate::dump::{Part, Record, Value};
+use crate::dump::{Part, Place, Record, Value, describe_key, field_expiry};
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::{report, sanitize::sanitize};
 use indicatif::ProgressBar;
 use skink_engine::command::family::collection::member_hash;
 use skink_engine::key::{Space, ValueType};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::iter::repeat;
@@ -38,11 +39,11 @@ pub const GROUP_BYTES: u64 = 4 << 20;
 const SORTED_BYTES: usize = 8 << 20;
 /// A key may expire this much earlier on one side, because clocks differ.
 pub const CLOCK_TOLERANCE_MS: u64 = 1000;
+/// Fields that expire within this time are not compared, because they may expire between the reads of the two sides.
+const FIELD_HORIZON_MS: u64 = 60_000;
 /// How often a step is repeated if the destination is unavailable, and the pause before each time.
 const RETRIES: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The most bytes of a key in a report.
-const SHOWN_KEY_LEN: usize = 512;
 /// The most keys that are listed only because `--replace` has kept them.
 const SHOWN_KEPT: u64 = 20;
 /// The import stops at this many differences that only a writer explains.
@@ -126,7 +127,9 @@ impl From<TargetError> for Failure {
         match error {
             TargetError::Client(error) => Failure::Destination(error.into()),
             TargetError::Refused { reply, .. } => Failure::Destination(PageError::Refused(reply.to_string())),
-            TargetError::Shards(_) | TargetError::Shard { .. } => Failure::Usage(error.to_string()),
+            TargetError::Shards(_) | TargetError::Shard { .. } | TargetError::LibraryExists(_) => {
+                Failure::Usage(error.to_string())
+            }
             TargetError::Disturbed { .. } | TargetError::Exists { .. } => Failure::Disturbed,
         }
     }
@@ -296,15 +299,35 @@ impl Migration {
     }
 
     /// Runs the three passes. Returns the number of keys that both sides have.
-    fn run(&mut self, keeps_extra_keys: bool) -> Result<u64, Failure> {
+    fn run(&mut self, replaces: bool) -> Result<u64, Failure> {
+        self.differences += self.copy_libraries(if replaces { Existing::Replace } else { Existing::Fail })?;
+        self.uncopied = self.differences;
         self.pass(Pass::Copy)?;
         self.pass(Pass::Compare)?;
-        let (shared, kept) = self.sweep(keeps_extra_keys)?;
+        let (shared, kept) = self.sweep(replaces)?;
         self.bar.finish_and_clear();
         if kept > 0 {
             report::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
         }
         self.check_writers().map(|()| shared)
+    }
+
+    /// Copies the function libraries of all shards of the source to all of the destination. Names those that it cannot
+    /// copy, and returns their number.
+    pub fn copy_libraries(&mut self, existing: Existing) -> Result<u64, Failure> {
+        let (mut all, mut refusals) = (Libraries::new(), BTreeSet::new());
+        for source in self.sources.all() {
+            for (name, code) in source.keyspace().libraries()? {
+                if all.insert(name.clone(), code.clone()).is_some_and(|other| other != code) {
+                    refusals.insert(format!("library {name}: the shards of the source have different versions"));
+                }
+            }
+        }
+        for shard in 0..self.targets.all().len() {
+            refusals.extend(self.retry(|this| Ok(libraries::load(this.targets.choose(shard), &all, existing)?))?);
+        }
+        refusals.iter().for_each(|refusal| self.print_line(refusal));
+        Ok(refusals.len() as u64)
     }
 
     fn check_writers(&mut self) -> Result<(), Failure> {
@@ -346,10 +369,11 @@ impl Migration {
 
     /// Prints a line about a key.
     pub fn print(&self, database: u32, key: &[u8], what: &str) {
-        let (start, rest) = key.split_at(key.len().min(SHOWN_KEY_LEN));
-        let start = start.escape_ascii();
-        let more = if rest.is_empty() { "" } else { "..." };
-        let line = sanitize(&format!("database {database}, key \"{start}\"{more}: {what:.300}\n"));
+        self.print_line(&describe_key(database.into(), key, what));
+    }
+
+    fn print_line(&self, line: &str) {
+        let line = sanitize(&format!("{line}\n"));
         let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
     }
 
@@ -475,9 +499,9 @@ impl Migration {
         has_changed: impl Fn(&[u8]) -> bool,
     ) -> Result<Vec<(&'a KeyInfo, Difference)>, Failure> {
         let mut differences = Vec::new();
-        let hasher = self.hasher.clone();
+        let (hasher, empty) = (self.hasher.clone(), self.empty_digest());
         let digests = |values: Vec<Option<Value>>| {
-            Vec::from_iter(values.into_iter().map(|value| Some(Digest::default().with(&hasher, value?))))
+            Vec::from_iter(values.into_iter().map(|value| Some(empty.with(&hasher, value?))))
         };
         let originals = digests(self.sources.current().keyspace().read_small(infos)?);
         let copies = digests(self.ask(|mut target| target.read_small(infos))?);
@@ -531,22 +555,34 @@ impl Migration {
         Ok(at_ms.saturating_sub(CLOCK_TOLERANCE_MS) <= self.sources.current().now_ms()?)
     }
 
+    /// Returns the digest that a comparison starts from.
+    fn empty_digest(&mut self) -> Digest {
+        Digest { horizon_ms: self.target().now_ms() + FIELD_HORIZON_MS, ..Digest::default() }
+    }
+
+    /// Returns whether a key of the destination is a hash whose fields have all expired, or are about to.
+    fn has_only_expiring_fields(&mut self, info: &KeyInfo) -> Result<bool, Failure> {
+        let (hasher, empty) = (self.hasher.clone(), self.empty_digest());
+        Ok(is_hash(info)
+            && match self.ask(|target| empty.of_key(&hasher, target, info))? {
+                Ok(digest) => digest.count == 0,
+                Err(error) => matches!(error, PageError::Unexpected),
+            })
+    }
+
     /// Reads a key on both sides, and says how they differ.
     fn difference(&mut self, info: &KeyInfo) -> Result<Option<Difference>, Failure> {
-        let hasher = self.hasher.clone();
-        let digest = |mut side: Keyspace<'_>, info: &KeyInfo| {
-            let mut digest = Digest::default();
-            let read = side.read(info, &mut |value| {
-                digest = digest.with(&hasher, value);
-                Ok(())
-            });
-            match read {
-                Err(error) if !concerns_key(&error) => Err(error),
-                read => Ok(read.map(|()| digest)),
-            }
-        };
+        let (hasher, empty) = (self.hasher.clone(), self.empty_digest());
+        let digest = |side: Keyspace<'_>, info: &KeyInfo| empty.of_key(&hasher, side, info);
         let original = match digest(self.sources.current().keyspace(), info)? {
+            // The hash may be gone by the time that the copy is read.
+            Ok(original) if is_hash(info) && original.count == 0 => return Ok(None),
             Ok(original) => original,
+            Err(_)
+                if is_hash(info) && self.source().keyspace().describe(std::slice::from_ref(&info.key))?.is_empty() =>
+            {
+                return Ok(None);
+            }
             Err(error) => return Ok(Some(Difference::NotCopied(error.to_string()))),
         };
         let value_type = |info: &KeyInfo| info.shape.as_ref().ok().map(|shape| shape.value_type);
@@ -593,7 +629,7 @@ impl Migration {
                 for info in self.ask(|mut target| target.describe(&extra))? {
                     if is_staging_key(&info.key) {
                         self.ask(|mut target| target.request(&[b"DEL", &info.key]))?;
-                    } else if self.has_expired(&info)? {
+                    } else if self.has_expired(&info)? || self.has_only_expiring_fields(&info)? {
                         continue;
                     } else if keeps_extra_keys {
                         kept += 1;
@@ -620,8 +656,12 @@ impl Migration {
     }
 }
 
-fn row(info: &KeyInfo, value: Value) -> (u64, Record) {
-    (0, Record { database: None, key: info.key.clone(), value, expires_at_ms: info.expires_at_ms })
+fn is_hash(info: &KeyInfo) -> bool {
+    info.shape.as_ref().is_ok_and(|shape| shape.value_type == ValueType::Hash)
+}
+
+fn row(info: &KeyInfo, value: Value) -> (Place, Record) {
+    (Place::NONE, Record { database: None, key: info.key.clone(), value, expires_at_ms: info.expires_at_ms })
 }
 
 /// Returns whether other keys can still be read after this error.
@@ -657,16 +697,38 @@ struct Digest {
     count: u64,
     value: u64,
     groups: u64,
+    /// Fields that expire by this time are left out, in milliseconds since the Unix epoch.
+    horizon_ms: u64,
 }
 
 impl Digest {
+    /// Adds a key's whole value. The inner error concerns only this key.
+    fn of_key(
+        mut self,
+        hasher: &RandomState,
+        mut side: Keyspace<'_>,
+        info: &KeyInfo,
+    ) -> Result<Result<Digest, PageError>, PageError> {
+        let read = side.read(info, &mut |value| {
+            self = self.with(hasher, value);
+            Ok(())
+        });
+        match read {
+            Err(error) if !concerns_key(&error) => Err(error),
+            read => Ok(read.map(|()| self)),
+        }
+    }
+
     /// Adds a string, or the next part of a collection.
     fn with(mut self, hasher: &RandomState, value: Value) -> Digest {
         let part = match value {
-            Value::String(string) => return Digest { value: hasher.hash_one(string), ..self },
+            Value::String(string) | Value::Library(string) => return Digest { value: hasher.hash_one(string), ..self },
             Value::Part(part) => part,
         };
         for mut element in part.elements {
+            if part.value_type == ValueType::Hash && field_expiry(&element).is_some_and(|it| it <= self.horizon_ms) {
+                continue;
+            }
             match (part.value_type, element.as_mut_slice()) {
                 // Skink stores -0 as 0.
                 (ValueType::SortedSet, [_, score]) if score == b"-0" => *score = b"0".into(),

@@ -3,13 +3,14 @@
 //! Reads move to the next server after a failure; writes are never resent.
 
 use super::keyspace::Keyspace;
+use super::libraries::{self, Libraries};
 use super::routed::{Routed, confirm};
 use super::writes::Writes;
 use crate::client::info::Info;
 use crate::client::shards::{self, Coverage, ListError, Shard};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::config::cli::Existing;
-use crate::dump::{Record, Request};
+use crate::dump::{Place, Record, Request};
 use crate::terminal::report;
 use skink_engine::command::{DEFAULT_MAX_VALUE_LEN, ShardState};
 use skink_engine::key::Space;
@@ -17,7 +18,7 @@ use std::time::Instant;
 use thiserror::Error;
 
 /// Records of one database, each with the line on which it starts.
-pub type Batch = Vec<(u64, Record)>;
+pub type Batch = Vec<(Place, Record)>;
 
 /// An error from the server.
 #[derive(Debug, Error)]
@@ -45,19 +46,22 @@ pub enum TargetError {
         reason: String,
     },
     /// A collection's staging key has not stayed as this import left it.
-    #[error("line {line}: another client changed or deleted the unfinished collection; run one import at a time")]
+    #[error("{place}: another client changed or deleted the unfinished collection; run one import at a time")]
     Disturbed {
-        /// The line at which that was noticed.
-        line: u64,
+        /// Where that was noticed.
+        place: Place,
     },
+    /// A function library of the input exists with another source.
+    #[error("the function library {0} already exists, and differs; pass --existing keep or --existing replace")]
+    LibraryExists(String),
     /// A key of the input exists.
     #[error(
-        "line {line}: the key \"{}\" already exists; pass --existing keep or --existing replace",
+        "{place}: the key \"{}\" already exists; pass --existing keep or --existing replace",
         key.escape_ascii()
     )]
     Exists {
-        /// The line of the key.
-        line: u64,
+        /// Where the key is in the input.
+        place: Place,
         /// The key.
         key: Vec<u8>,
     },
@@ -69,6 +73,7 @@ pub struct Target {
     client: Client,
     is_shard: bool,
     max_value_len: usize,
+    has_field_expiry: bool,
     /// The server's clock in milliseconds since the Unix epoch, and when it was read. The local clock may be wrong.
     clock: (u64, Instant),
     timeouts: Timeouts,
@@ -117,7 +122,10 @@ impl Target {
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
         let (clock, timeouts, sent) = ((now_ms, Instant::now()), Timeouts::default(), Sent::default());
-        Ok(Target { connector, client, is_shard, max_value_len, clock, timeouts, sent })
+        // A server that knows the command complains about its arguments instead.
+        let has_field_expiry =
+            !connector.read(&mut client, &[b"HPEXPIRETIME"])?.to_string().contains("unknown command");
+        Ok(Target { connector, client, is_shard, max_value_len, has_field_expiry, clock, timeouts, sent })
     }
 
     /// Changes the timeouts, also for a connection to the next server.
@@ -155,7 +163,7 @@ impl Target {
         Keyspace {
             client: &mut self.client,
             max_value_len: self.max_value_len,
-            has_field_expiry: false,
+            has_field_expiry: self.has_field_expiry,
             shift_ms: 0,
             detector: None,
         }
@@ -182,14 +190,14 @@ impl Target {
         }
         let requests = || batch.iter().map(|(_, record)| vec![b"EXISTS".as_slice(), &record.key]);
         let replies = self.connector.read_with(&mut self.client, |client| client.pipeline(requests()))?;
-        batch.into_iter().zip(replies).try_for_each(|((line, record), reply)| match reply {
+        batch.into_iter().zip(replies).try_for_each(|((place, record), reply)| match reply {
             Reply::Integer(0) => Ok(()),
-            Reply::Integer(_) => Err(TargetError::Exists { line, key: record.key }),
+            Reply::Integer(_) => Err(TargetError::Exists { place, key: record.key }),
             reply => Err(refused("EXISTS", reply)),
         })
     }
 
-    fn any_exists(&mut self, records: &[(u64, Record)]) -> Result<bool, TargetError> {
+    fn any_exists(&mut self, records: &[(Place, Record)]) -> Result<bool, TargetError> {
         let mut request: Vec<&[u8]> = vec![b"EXISTS"];
         request.extend(records.iter().map(|(_, record)| record.key.as_slice()));
         match self.connector.read(&mut self.client, &request)? {
@@ -201,10 +209,26 @@ impl Target {
     /// Writes the batch durably.
     pub fn write(&mut self, batch: &Batch, writes: &mut Writes) -> Result<(), TargetError> {
         let (now_ms, before) = (self.now_ms(), writes.totals.commands);
-        let added = batch.iter().try_for_each(|(line, record)| writes.add(&mut self.client, *line, record, now_ms));
+        let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut self.client, *place, record, now_ms));
         let result = added.and_then(|()| writes.flush(&mut self.client));
         self.sent.writes += writes.totals.commands - before;
         result
+    }
+
+    /// Returns the server's function libraries.
+    pub fn libraries(&mut self) -> Result<Libraries, TargetError> {
+        let reply = self.connector.read(&mut self.client, &libraries::LIST)?;
+        libraries::parse(&reply).ok_or_else(|| refused("FUNCTION LIST", reply))
+    }
+
+    /// Loads or replaces a function library. Returns the server's error if the library is at fault.
+    pub fn load_library(&mut self, source: &[u8]) -> Result<Option<String>, TargetError> {
+        self.sent.writes += 1;
+        match self.client.request(&[b"FUNCTION", b"LOAD", b"REPLACE", source])? {
+            Reply::Error(text) if ErrorCode::of(&text) == ErrorCode::Generic => Ok(Some(text)),
+            reply @ Reply::Error(_) => Err(refused("FUNCTION LOAD", reply)),
+            _ => Ok(None),
+        }
     }
 
     /// Runs write commands durably.

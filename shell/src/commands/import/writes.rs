@@ -3,6 +3,8 @@
 //! A collection is built under a staging key, and renamed once it is complete. If one command builds it, all of that is
 //! one transaction. Otherwise the rename waits until every earlier write is known to have succeeded.
 //!
+//! A hash whose fields expire also has a placeholder field until then, so that it cannot vanish while it is built.
+//!
 //! The staging key's name follows from the final one, so a repeated import removes what an interrupted one has left.
 //! Its expiry time is random and marks its owner: each transaction reads it first and sets it last. That reveals a key
 //! that has expired, was deleted, or was written by another import, including late by one whose server failed.
@@ -11,7 +13,7 @@ use super::keyspace::groups;
 use super::target::{TargetError, refused};
 use crate::client::{Client, Reply};
 use crate::config::cli::Existing;
-use crate::dump::{CHUNK_WEIGHT, Part, Rebuild, Record, Request, Value, owned, weight};
+use crate::dump::{CHUNK_WEIGHT, Part, Place, Rebuild, Record, Request, Value, owned, weight};
 use skink_engine::command::MAX_KEY_LEN;
 use skink_engine::key::slot::Slot;
 use skink_engine::key::{Space, ValueType};
@@ -23,6 +25,8 @@ use std::sync::LazyLock;
 const STAGING_MS: u64 = 24 * 3_600_000;
 /// In the name of a staging key, this precedes the eight characters of the checksum.
 const STAGING_INFIX: &str = ":skink-import:";
+/// The name of the placeholder field.
+const PLACEHOLDER: &[u8] = b"\0skink-import:placeholder\0";
 /// The pipeline is flushed at this many requests, so that their replies fit in the connection's buffers.
 const MAX_REQUESTS: usize = 4000;
 
@@ -32,7 +36,9 @@ pub struct Totals {
     pub written: u64,
     pub expired: u64,
     pub kept: u64,
-    pub first_kept_line: Option<u64>,
+    pub first_kept_place: Option<Place>,
+    /// The keys and libraries that Skink cannot take.
+    pub refused: u64,
     /// The write commands that were sent.
     pub commands: u64,
 }
@@ -49,13 +55,21 @@ enum Meaning {
     Published,
 }
 
+/// An unfinished collection.
+struct Staged {
+    rebuild: Rebuild,
+    /// The expiry of its staging key.
+    owner: u64,
+    has_placeholder: bool,
+}
+
 /// The writes in progress.
 pub struct Writes {
     existing: Existing,
-    /// The requests that have not been sent, each with the line of its row.
-    queue: Vec<(Request, Meaning, u64)>,
-    /// The unfinished collections by database and key, each with the expiry of its staging key.
-    staged: BTreeMap<(Space, Vec<u8>), (Rebuild, u64)>,
+    /// The requests that have not been sent, each with the place of its record.
+    queue: Vec<(Request, Meaning, Place)>,
+    /// The unfinished collections by database and key.
+    staged: BTreeMap<(Space, Vec<u8>), Staged>,
     pub totals: Totals,
 }
 
@@ -65,7 +79,7 @@ impl Writes {
     }
 
     /// Adds the writes of a record that a reader has checked. `now_ms` is the server's time.
-    pub fn add(&mut self, client: &mut Client, line: u64, record: &Record, now_ms: u64) -> Result<(), TargetError> {
+    pub fn add(&mut self, client: &mut Client, place: Place, record: &Record, now_ms: u64) -> Result<(), TargetError> {
         match &record.value {
             // Writing it would delete an existing key, or have no effect.
             value if value.is_first() && value.is_last() && record.has_expired(now_ms) => self.totals.expired += 1,
@@ -77,30 +91,34 @@ impl Writes {
                 if self.existing != Existing::Replace {
                     request.push("NX".into());
                 }
-                self.queue.push((request, Meaning::Set, line));
+                self.queue.push((request, Meaning::Set, place));
             }
-            Value::Part(part) => return self.add_part(client, line, record, part, now_ms),
+            Value::Library(_) => unreachable!("libraries are not written in batches"),
+            Value::Part(part) => return self.add_part(client, place, record, part, now_ms),
         }
         Ok(())
     }
 
     /// Adds a write command whose reply matters only if it is an error.
     pub fn add_command(&mut self, request: Request) {
-        self.queue.push((request, Meaning::Nothing, 0));
+        self.queue.push((request, Meaning::Nothing, Place::NONE));
     }
 
     fn add_part(
         &mut self,
         client: &mut Client,
-        line: u64,
+        place: Place,
         record: &Record,
         part: &Part,
         now_ms: u64,
     ) -> Result<(), TargetError> {
         let collection = (record.database.unwrap_or_default(), record.key.clone());
         let staging = staging_key(&record.key, client.is_cluster());
-        let start = || (Rebuild::default(), now_ms + STAGING_MS + RandomState::new().hash_one(line) % STAGING_MS);
-        let (mut rebuild, owner) = self.staged.remove(&collection).unwrap_or_else(start);
+        let start = || {
+            let owner = now_ms + STAGING_MS + RandomState::new().hash_one(place) % STAGING_MS;
+            Staged { rebuild: Rebuild::default(), owner, has_placeholder: false }
+        };
+        let Staged { mut rebuild, owner, mut has_placeholder } = self.staged.remove(&collection).unwrap_or_else(start);
         let chunks: Vec<_> = groups(&part.elements, CHUNK_WEIGHT as u64, |element| weight(element) as u64).collect();
         for (index, chunk) in chunks.iter().enumerate() {
             if self.queue.len() >= MAX_REQUESTS {
@@ -110,40 +128,52 @@ impl Writes {
             let (name, meaning) =
                 if is_first { ("DEL", Meaning::Nothing) } else { ("PEXPIRETIME", Meaning::Owner(owner)) };
             let mut requests = vec![owned(&[name.as_bytes(), &staging])];
+            if !has_placeholder && part.value_type == ValueType::Hash && chunk.iter().any(|it| it.len() > 2) {
+                requests.push(owned(&[b"HSET", &staging, PLACEHOLDER, b""]));
+                has_placeholder = true;
+            }
             requests.extend(rebuild.add(&staging, part.value_type, chunk).expect("the reader checks all elements"));
             if is_first && chunks.len() == 1 && part.is_last && part.value_type != ValueType::Stream {
-                self.publish(requests, line, record, &staging);
+                self.publish(requests, place, record, &staging, has_placeholder);
                 return Ok(());
             }
             requests.push(owned(&[b"PEXPIREAT", &staging, owner.to_string().as_bytes()]));
-            self.transaction(requests, meaning, line);
+            self.transaction(requests, meaning, place);
         }
         if part.is_last {
-            self.queue.push((owned(&[b"WATCH", &staging]), Meaning::Nothing, line));
-            self.queue.push((owned(&[b"PEXPIRETIME", &staging]), Meaning::Owner(owner), line));
+            self.queue.push((owned(&[b"WATCH", &staging]), Meaning::Nothing, place));
+            self.queue.push((owned(&[b"PEXPIRETIME", &staging]), Meaning::Owner(owner), place));
             self.flush(client)?;
-            self.publish(Vec::new(), line, record, &staging);
+            self.publish(Vec::new(), place, record, &staging, has_placeholder);
         } else {
-            self.staged.insert(collection, (rebuild, owner));
+            self.staged.insert(collection, Staged { rebuild, owner, has_placeholder });
         }
         Ok(())
     }
 
     /// Adds a transaction that runs `requests`, and then gives a collection its expiry and its name.
-    fn publish(&mut self, mut requests: Vec<Request>, line: u64, record: &Record, staging: &[u8]) {
+    fn publish(
+        &mut self,
+        mut requests: Vec<Request>,
+        place: Place,
+        record: &Record,
+        staging: &[u8],
+        has_placeholder: bool,
+    ) {
+        requests.extend(has_placeholder.then(|| owned(&[b"HDEL", staging, PLACEHOLDER])));
         requests.push(match record.expires_at_ms {
             Some(at_ms) => owned(&[b"PEXPIREAT", staging, at_ms.to_string().as_bytes()]),
             None => owned(&[b"PERSIST", staging]),
         });
         let rename = if self.existing == Existing::Replace { "RENAME" } else { "RENAMENX" };
         requests.extend([owned(&[rename.as_bytes(), staging, &record.key]), owned(&[b"DEL", staging])]);
-        self.transaction(requests, Meaning::Published, line);
+        self.transaction(requests, Meaning::Published, place);
     }
 
-    fn transaction(&mut self, requests: Vec<Request>, meaning: Meaning, line: u64) {
+    fn transaction(&mut self, requests: Vec<Request>, meaning: Meaning, place: Place) {
         let queued = [owned(&[b"MULTI"])].into_iter().chain(requests);
-        self.queue.extend(queued.map(|request| (request, Meaning::Nothing, line)));
-        self.queue.push((owned(&[b"EXEC"]), meaning, line));
+        self.queue.extend(queued.map(|request| (request, Meaning::Nothing, place)));
+        self.queue.push((owned(&[b"EXEC"]), meaning, place));
     }
 
     /// Sends the requests, and waits until they are durable.
@@ -151,24 +181,26 @@ impl Writes {
         let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"WATCH" | b"PEXPIRETIME");
         self.totals.commands += self.queue.iter().filter(|(request, ..)| is_write(&request[0])).count() as u64;
         let requests = self.queue.iter().map(|(request, ..)| request.iter().map(Vec::as_slice).collect());
-        for (reply, (_, meaning, line)) in client.pipeline(requests)?.into_iter().zip(self.queue.drain(..)) {
+        for (reply, (_, meaning, place)) in client.pipeline(requests)?.into_iter().zip(self.queue.drain(..)) {
             let replies = reply.items().unwrap_or(std::slice::from_ref(&reply));
             match (meaning, replies) {
                 (Meaning::Owner(owner), [Reply::Integer(at_ms), ..]) if at_ms.unsigned_abs() != owner => {
-                    return Err(TargetError::Disturbed { line });
+                    return Err(TargetError::Disturbed { place });
                 }
-                (Meaning::Published, [Reply::Null]) => return Err(TargetError::Disturbed { line }),
-                // Setting the expiry has deleted the staging key.
-                (Meaning::Published, [.., Reply::Integer(1), Reply::Error(_), Reply::Integer(0)]) => {
+                (Meaning::Published, [Reply::Null]) => return Err(TargetError::Disturbed { place }),
+                // The staging key has expired, or all of its fields have.
+                (Meaning::Published, [writes @ .., Reply::Error(_), Reply::Integer(0)])
+                    if !writes.iter().any(|reply| matches!(reply, Reply::Error(_))) =>
+                {
                     self.totals.expired += 1;
                 }
                 _ if let Some(error) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) => {
-                    return Err(refused(&format!("the write of line {line}"), error.clone()));
+                    return Err(refused(&format!("the write of {place}"), error.clone()));
                 }
                 (Meaning::Set, [Reply::Null]) | (Meaning::Published, [.., Reply::Integer(0), _]) => {
                     self.totals.kept += 1;
-                    self.totals.first_kept_line =
-                        Some(self.totals.first_kept_line.map_or(line, |first| first.min(line)));
+                    self.totals.first_kept_place =
+                        Some(self.totals.first_kept_place.map_or(place, |first| first.min(place)));
                 }
                 (Meaning::Set | Meaning::Published, _) => self.totals.written += 1,
                 (Meaning::Nothing | Meaning::Owner(_), _) => {}

@@ -25,7 +25,7 @@ enum Needs {
 }
 use Needs::{Both, Either, NoKey, Nothing, Read, ReadAll, ReadRange, Write, WriteAll};
 
-/// Requests that Redis 7.2 also has. `KEY` stands for each of [`KEYS`].
+/// Requests that Redis also has. `KEY` stands for each of [`KEYS`].
 const SHARED: &[(Needs, &str)] = &[
     (Nothing, "AUTH nobody, HELLO 2, RESET, QUIT"),
     (NoKey, "PING, ECHO x, SELECT 0, SELECT 1, READONLY, READWRITE, MULTI, EXEC, DISCARD, UNWATCH, WAIT 0 1"),
@@ -68,6 +68,9 @@ const SHARED: &[(Needs, &str)] = &[
     (Read, "HGET KEY f, HMGET KEY f, HGETALL KEY, HKEYS KEY, HVALS KEY, HRANDFIELD KEY, HSCAN KEY 0"),
     (Write, "HSET KEY f 1, HMSET KEY f 1, HSETNX KEY f 1, HDEL KEY f"),
     (Both, "HINCRBY KEY f 1, HINCRBYFLOAT KEY f 1"),
+    (Read, "DUMP KEY"),
+    (Write, "RESTORE KEY 0 x"),
+    (NoKey, "CLIENT TRACKING off, CLIENT CACHING yes, CLIENT GETREDIR, CLIENT TRACKINGINFO"),
     (NoKey, "XGROUP HELP, XINFO HELP"),
     (Either, "XLEN KEY"),
     (Read, "XRANGE KEY - +, XREVRANGE KEY + -, XREAD STREAMS rw:2 KEY 0 0, XPENDING KEY g"),
@@ -102,6 +105,10 @@ const SHARED: &[(Needs, &str)] = &[
     (NoKey, "EVAL return 0 KEY"),
     (Both, "EVAL return 2 rw:2 KEY, EVALSHA x 1 KEY"),
     (Read, "EVAL_RO return 1 KEY, EVALSHA_RO x 2 rw:2 KEY"),
+    (NoKey, "FUNCTION LOAD x, FUNCTION LIST, FUNCTION DELETE x, FUNCTION FLUSH, FUNCTION STATS, FUNCTION KILL"),
+    (NoKey, "FUNCTION DUMP, FUNCTION RESTORE x, FUNCTION HELP"),
+    (Both, "FCALL f 2 rw:2 KEY"),
+    (Read, "FCALL_RO f 1 KEY"),
     (ReadRange, "KEYS KEY*, SCAN 0 MATCH KEY* COUNT 1000"),
     (ReadAll, "MONITOR"),
     (ReadAll, "KEYS *, KEYS *:1, KEYS r*, SCAN 0 COUNT 1000, SCAN 0 MATCH rw:* MATCH *, DBSIZE, SLOWLOG GET"),
@@ -112,6 +119,11 @@ const SHARED: &[(Needs, &str)] = &[
 /// The other requests.
 const OWN: &[(Needs, &str)] = &[
     (ReadAll, "SCRIPT SHOW x"),
+    (Read, "HTTL KEY FIELDS 1 f, HPTTL KEY FIELDS 1 f, HEXPIRETIME KEY FIELDS 1 f, HPEXPIRETIME KEY FIELDS 1 f"),
+    (Write, "HEXPIRE KEY 99 FIELDS 1 f, HPEXPIRE KEY 99000 FIELDS 1 f, HPERSIST KEY FIELDS 1 f"),
+    (Write, "HEXPIREAT KEY 9999999999 FIELDS 1 f, HPEXPIREAT KEY 9999999999000 FIELDS 1 f, HSETEX KEY FIELDS 1 f 1"),
+    (Both, "HGETEX KEY PERSIST FIELDS 1 f, HGETDEL KEY FIELDS 1 f"),
+    (ReadAll, "EXPORT FUNCTIONS"),
     // Unlike in Redis, every user may check the role, as Sentinel clients do.
     (Nothing, "ROLE"),
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),

@@ -9,7 +9,7 @@ fn queueing_error_aborts_transaction() {
     let _watchdog = Watchdog::minutes(5, "queueing_error_aborts_transaction");
     let (server, long) = (Server::start(&[]), format!("SET l {}", "v".repeat((16 << 20) + 1)));
     for mut connection in [server.connect(), server.connect_resp3()] {
-        for mistake in ["SET k", "NONSENSE", "GET", "SAVE", "DUMP k", &long] {
+        for mistake in ["SET k", "NONSENSE", "GET", "SAVE", "MIGRATE k", &long] {
             check(&mut connection, &[("MULTI", "+OK"), ("SET k v", "+QUEUED")]);
             assert!(say(&mut connection, mistake).starts_with("-ERR "), "{mistake:.20}");
             check(

@@ -150,7 +150,7 @@ fn invalid_collections_write_nothing() {
         ("list", r#"["a"],"part":"last:2""#, "part of a collection is missing"),
         ("tree", r#"["a"]"#, "`type` must be"),
         ("set", &long, "too long"),
-        ("hash", r#"["a"]"#, "a field and a value"),
+        ("hash", r#"["a"]"#, "a field, a value and"),
         ("zset", r#"[["a","nan"]]"#, "a member and a score"),
         ("stream", r#"[["entry","1-1","f","v"]]"#, "last element"),
         ("stream", r#"[["entry","*","f","v"]]"#, "element 1"),

@@ -9,7 +9,8 @@ use skink_tests::{LiveImport, RedisServer, Server, ValkeyCluster, Watchdog};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const READER: &str = "~* +@read +select +info +time +ping +client|tracking +subscribe &__redis__:invalidate";
+const READER: &str =
+    "~* +@read +select +info +time +function|list +ping +client|tracking +subscribe &__redis__:invalidate";
 const STREAM: &str = "XADD ? 1 f v; XADD ? 2 f v; XGROUP CREATE ? g 0; XREADGROUP GROUP g c COUNT 1 STREAMS ? >";
 
 fn lua(source: &RedisServer, script: &str) {
@@ -175,10 +176,10 @@ fn key_that_cannot_be_copied_postpones_the_end_until_it_is_gone() {
     execute(source.wire(), "SETRANGE string 1048576 x; HEXPIRE hash 100000 FIELDS 1 a");
     import.confirm();
     let text = import.wait_for("nothing is finished");
-    for report in ["\"list\": not copied: a value", "\"string\": not copied", "\"hash\": not copied", "key is longer"] {
+    for report in ["\"list\": not copied: a value", "\"string\": not copied", "key is longer"] {
         assert_has(&text, report);
     }
-    execute(source.wire(), &format!("DEL {long} list string; SETRANGE string 1048575 x; HPERSIST hash FIELDS 1 a"));
+    execute(source.wire(), &format!("DEL {long} list string; SETRANGE string 1048575 x"));
     execute(source.wire(), "SELECT 20; SET high v");
     import.confirm();
     import.wait_for("nothing is finished: the source has keys in database 20");

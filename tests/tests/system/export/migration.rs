@@ -4,7 +4,7 @@ use super::{Ended, fail, query, run_at, succeed};
 use redis::Value;
 use skink_tests::cluster::wait_until;
 use skink_tests::{RedisServer, Server, ValkeyCluster, Watchdog, Wire, server};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -58,7 +58,7 @@ fn relay(to: &str, command: &str, mut nth: usize, hook: impl Fn() -> bool + Send
 }
 
 /// Describes every key, in a form that is the same for all servers.
-fn contents(address: &str) -> BTreeMap<(u8, Vec<u8>), String> {
+pub fn contents(address: &str) -> BTreeMap<(u8, Vec<u8>), String> {
     let client = redis::Client::open(format!("redis://{address}?protocol=resp3")).unwrap();
     let (connection, mut all) = (&mut client.get_connection().unwrap(), BTreeMap::new());
     for database in 0..16 {
@@ -76,7 +76,16 @@ fn contents(address: &str) -> BTreeMap<(u8, Vec<u8>), String> {
                 let words = Vec::from_iter(line.split(' ').map(|it| if it == "?" { &key[..] } else { it.as_bytes() }));
                 canonical(&redis::Cmd::new().arg(words).query(connection).unwrap())
             });
-            all.insert((database, key), texts.concat());
+            let mut expiries = Vec::new();
+            if line.starts_with("HGETALL") {
+                let fields: BTreeSet<Vec<u8>> = redis::cmd("HKEYS").arg(&key).query(connection).unwrap();
+                let request = redis::cmd("HPEXPIRETIME").arg(&key).arg("FIELDS").arg(fields.len()).arg(fields).clone();
+                // Older servers lack the command.
+                expiries = request.query::<Vec<i64>>(connection).unwrap_or_default();
+                expiries =
+                    expiries.into_iter().zip(0..).filter(|(at_ms, _)| *at_ms > 0).flat_map(<[i64; 2]>::from).collect();
+            }
+            all.insert((database, key), format!("{} {expiries:?}", texts.concat()));
         }
     }
     all
@@ -142,7 +151,7 @@ fn every_type_moves_in_and_out_without_a_write_to_the_source() {
         let [source, back] = [(); 2].map(|()| RedisServer::start_program(program, &[]));
         let (skink, from) = (Server::start(&[]), address(&source));
         fill(&source);
-        execute(source.wire(), "ACL SETUSER reader on >hunter2 ~* +@read +select +info +time; SAVE");
+        execute(source.wire(), "ACL SETUSER reader on >hunter2 ~* +@read +select +info +time +function|list; SAVE");
         let reader = format!("reader@{from}");
         let text = import(&reader, skink.address(), &["--from-password-file", &password], 0);
         assert_has(&text, "imported 1,217 keys");
@@ -320,14 +329,12 @@ fn what_cannot_be_copied_is_reported_by_key() {
         (&format!("RPUSH list {} {element}", fields.repeat(10)), "\"list\": not copied: a value"),
         (&format!("SET {key} v"), "k\"...: not copied: the key is longer"),
         (&format!("XGROUP CREATE group {element} 0 MKSTREAM"), "\"group\": not copied: a value"),
-        ("HSET small a 1; HEXPIRE small 100000 FIELDS 1 a", "\"small\": not copied: the hash"),
-        (&format!("HSET large {fields}; HEXPIRE large 100000 FIELDS 1 7"), "\"large\": not copied: the hash"),
         ("SET good v; SELECT 20; SET high v", "database 20, key \"high\": not copied"),
         ("VADD vectors VALUES 1 1 e", "Skink lacks the type vectorset"),
         ("XADD once IDMP p i * f v", "XADD IDMP"),
         ("XADD s 1 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >; XNACK s g FAIL IDS 1 1", "XNACK"),
     ];
-    for (program, cases) in [("redis8-server", &cases[..]), ("valkey-server", &cases[..7])] {
+    for (program, cases) in [("redis8-server", &cases[..]), ("valkey-server", &cases[..5])] {
         let source = RedisServer::start_program(program, &["--databases", "32"]);
         let skink = Server::start(&["--max-value-mb", "1"]);
         cases.iter().for_each(|(setup, _)| execute(source.wire(), setup));
@@ -414,16 +421,12 @@ fn server_is_not_copied_onto_itself() {
 fn rdb_files_get_advice() {
     let _watchdog = Watchdog::minutes(5, "rdb_files_get_advice");
     let (skink, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
-    let [root, named, unnamed, new] =
-        ["", "dump.rdb", "saved", "new"].map(|it| folder.path().join(it).display().to_string());
-    for path in [&named, &unnamed] {
-        fs::write(path, b"REDIS0011\xfa").unwrap();
-    }
+    let [root, named, new] = ["", "dump.rdb", "new"].map(|it| folder.path().join(it).display().to_string());
+    fs::write(&named, b"REDIS0011\xfa").unwrap();
     let (inward, outward) = ("skink import --from redis://", "skink export --format resp");
     for (arguments, advice) in [
-        (&["import", &unnamed][..], inward),
-        (&["import", "--from", &named], inward),
-        (&["import", "--format", "rdb"], inward),
+        (&["import", "--from", &named][..], inward),
+        (&["import", "--format", "aof"], inward),
         (&["restore", &named, "--data", &new], inward),
         (&["restore", &root, "--data", &new], inward),
         (&["serve", "--listen", "127.0.0.1:0", "--data", &root], inward),
@@ -435,10 +438,8 @@ fn rdb_files_get_advice() {
         let ended = server::run(arguments);
         assert!(ended.code != Some(0) && ended.text.contains(advice), "{arguments:?}: {}", ended.text);
     }
-    for input in ["REDIS0012", "VALKEY080", "*2\r\n$6\r\nSELECT\r\n"] {
-        assert_has(&fail(&skink, &["import"], input), inward);
-    }
-    for (commands, advice) in [("SYNC PSYNC DUMP MIGRATE", outward), ("REPLICAOF SLAVEOF RESTORE", inward)] {
+    assert_has(&fail(&skink, &["import"], "*2\r\n$6\r\nSELECT\r\n"), inward);
+    for (commands, advice) in [("SYNC PSYNC MIGRATE", outward), ("REPLICAOF SLAVEOF", inward)] {
         commands.split(' ').for_each(|command| assert_has(&skink.wire().say(command), advice));
     }
 }

@@ -397,6 +397,9 @@ fn every_shared_command_is_compared() {
     let left_out = [
         &left_out[..],
         &["delifeq", "asking"],
+        // Other tests compare these with a newer Redis.
+        &["hexpire", "hpexpire", "hexpireat", "hpexpireat", "httl", "hpttl", "hexpiretime", "hpexpiretime"],
+        &["hpersist", "hgetdel", "hgetex", "hsetex", "dump", "restore", "fcall", "fcall_ro", "function"],
         &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();

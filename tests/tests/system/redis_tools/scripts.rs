@@ -150,7 +150,9 @@ fn scripts_may_call_what_redis_allows() {
         let is_refused = reply.contains("not allowed from script");
         assert_eq!(is_refused, flags.contains("+noscript"), "{}: {reply:.200}", spec.name);
     }
-    let api = "local t = {} for name in pairs(redis) do t[#t + 1] = name end table.sort(t) return t";
+    // Redis has `register_function` only while it loads a library. In Skink, it raises an error at other times.
+    let api = "local t = {} for name in pairs(redis) do if name ~= 'register_function' then t[#t + 1] = name end end \
+               table.sort(t) return t";
     assert_eq!(eval(&mut ours, api), eval(&mut theirs, api));
 }
 

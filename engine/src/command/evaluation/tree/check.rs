@@ -59,7 +59,8 @@ pub(crate) fn check_collection(owner: Key<'_>, stored: Stored<'_>, take: &mut Ta
         previous: None,
     };
     check.subtree(&root, &[])?;
-    let has_other_entries = matches!(stored.value_type, ValueType::SortedSet | ValueType::Stream);
+    let has_other_entries =
+        matches!(stored.value_type, ValueType::SortedSet | ValueType::Stream) || head.field_expiry.is_set();
     let is_counted = head.elements == root.count() || has_other_entries && head.elements < root.count();
     if is_counted && check.data_len == head.data_len { Ok(()) } else { defect("the sizes in its head are wrong") }
 }

@@ -55,6 +55,12 @@ impl<'t> Loan<'t> {
         self.version
     }
 
+    /// Like [`Stored::is_visible_at`], for that version.
+    #[inline]
+    pub(in crate::command) fn is_visible_at(&self, now_ms: u64) -> bool {
+        !(1..=now_ms).contains(&self.summary.expires_at_ms) && !self.summary.field_expiry.has_ended(now_ms)
+    }
+
     /// Returns the tree as it was before the command. Fails if the command has it open, or has changed it.
     #[inline]
     pub(super) fn borrow(&self) -> Result<RefMut<'t, Box<Tree>>, Fault> {

@@ -3,7 +3,7 @@
 use super::node::NodeRef;
 use super::nodes::ChangedRecords;
 use super::private::MAX_OPEN_WORK;
-use super::{Edit, Tree};
+use super::{Edit, FieldExpiry, Tree};
 use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::sizes::Limit;
@@ -49,7 +49,7 @@ impl Tree {
         value_type: ValueType,
     ) -> Evaluated<OpenTree<'a>> {
         let key = Key::new(cx.database, name);
-        let mut tree = match cx.view.loan(key).filter(|loan| loan.version().is_visible_at(cx.context.now_ms)) {
+        let mut tree = match cx.view.loan(key).filter(|loan| loan.is_visible_at(cx.context.now_ms)) {
             Some(loan) => {
                 loan.version().of_type(value_type)?;
                 OpenTree::Resident(loan.borrow()?)
@@ -135,6 +135,23 @@ impl OpenTree<'_> {
     #[inline]
     pub(in crate::command) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         let elements = self.len();
+        self.save_counting(cx, elements)
+    }
+
+    /// Like [`OpenTree::save_counting`], for a hash whose fields may have an expiry.
+    pub(in crate::command) fn save_expiring(
+        mut self,
+        cx: &mut Evaluation<'_>,
+        elements: u64,
+        field_expiry: FieldExpiry,
+    ) -> Evaluated<()> {
+        if field_expiry != self.summary.field_expiry {
+            // W1: scans and the search for expired keys read these times from the stored head.
+            if matches!(self, OpenTree::Resident(_)) {
+                return Err(self.needs_private_copy().into());
+            }
+            self.summary.field_expiry = field_expiry;
+        }
         self.save_counting(cx, elements)
     }
 

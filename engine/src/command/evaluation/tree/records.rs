@@ -2,9 +2,11 @@
 //!
 //! | record | space | key | value |
 //! | --- | --- | --- | --- |
-//! | head | a database | the user's | 0, or 1, tree id, last node number; elements, data length, metadata, root node |
+//! | head | a database | the user's | flags (1 byte), optional parts, elements, data length, metadata, root node |
 //! | node | 16 | tree id, number (6 bytes) | height (1 byte, 0 for a leaf), entries |
 //! | anchor | 17 | tree id | the head's database (1 byte) and name |
+//!
+//! With flag 1, a head has a tree id and the last node number. With flag 2, the two times of a [`FieldExpiry`] follow.
 //!
 //! Numbers are varints, or big-endian where a size is given. The metadata and the entries are prefixed with their
 //! length in bytes. Heads and nodes are padded with zeros, because only a record of equal length is updated in place.
@@ -22,6 +24,9 @@ use std::path::Path;
 
 /// Records are padded to a power of two up to this length, and beyond it to a multiple of it.
 const PADDING_STEP: usize = 256;
+/// The flags of a head.
+pub(super) const HAS_NODES: u8 = 1;
+pub(super) const HAS_FIELD_EXPIRY: u8 = 2;
 /// Half of what a link can hold. No tree comes near it.
 const MAX_NODE_NUMBER: u64 = 1 << 46;
 
@@ -118,6 +123,45 @@ impl NodeId {
     }
 }
 
+/// When the fields of a hash expire. Times are in milliseconds since the Unix epoch, or 0 for never.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FieldExpiry {
+    /// When the first field expires.
+    pub first_ms: u64,
+    /// When the last field expires, and with it the hash.
+    pub last_ms: u64,
+}
+
+impl FieldExpiry {
+    /// Returns whether any field has an expiry.
+    #[inline]
+    pub fn is_set(self) -> bool {
+        self.first_ms != 0
+    }
+
+    /// Returns whether any field has expired at `now_ms`.
+    #[inline]
+    pub fn has_begun(self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.first_ms)
+    }
+
+    /// Returns whether all fields have expired at `now_ms`.
+    #[inline]
+    pub fn has_ended(self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.last_ms)
+    }
+
+    /// Reads it from a value. It is not set unless that is the head of a hash with expiring fields.
+    #[inline]
+    pub(crate) fn of(value_type: ValueType, value: &[u8]) -> FieldExpiry {
+        #[cold]
+        fn decode(value: &[u8]) -> FieldExpiry {
+            Head::decode(value).map(|head| head.field_expiry).unwrap_or_default()
+        }
+        if Head::has_field_expiry(value_type, value) { decode(value) } else { FieldExpiry::default() }
+    }
+}
+
 /// The record under the key of a collection or of a chunked string.
 #[derive(Debug, Clone, Copy)]
 pub struct Head<'a> {
@@ -128,6 +172,7 @@ pub struct Head<'a> {
     pub elements: u64,
     /// The bytes of all keys and values in the tree.
     pub data_len: u64,
+    pub(super) field_expiry: FieldExpiry,
     pub(super) metadata: &'a [u8],
     pub(super) root: &'a [u8],
 }
@@ -142,7 +187,13 @@ impl<'a> Head<'a> {
     /// Returns whether a value is the head of a collection with nodes.
     #[inline]
     pub(crate) fn has_nodes(value_type: ValueType, value: &[u8]) -> bool {
-        value_type != ValueType::String && value.first() == Some(&1)
+        value_type != ValueType::String && value.first().is_some_and(|flags| flags & HAS_NODES != 0)
+    }
+
+    /// Returns whether a value is the head of a hash with fields that have an expiry.
+    #[inline]
+    pub(crate) fn has_field_expiry(value_type: ValueType, value: &[u8]) -> bool {
+        value_type == ValueType::Hash && value.first().is_some_and(|flags| flags & HAS_FIELD_EXPIRY != 0)
     }
 
     /// Returns whether a version is the head of this tree.
@@ -158,16 +209,21 @@ impl<'a> Head<'a> {
     }
 
     pub(super) fn decode(mut value: &'a [u8]) -> Option<Head<'a>> {
-        let (tree, last_number) = match value.split_off_first()? {
+        let flags = *value.split_off_first().filter(|flags| **flags <= HAS_NODES | HAS_FIELD_EXPIRY)?;
+        let (tree, last_number) = match flags & HAS_NODES {
             0 => (None, 0),
-            1 => (Some(TreeId(value.split_off(..12)?.try_into().ok()?)), varint::take(&mut value)?),
-            _ => return None,
+            _ => (Some(TreeId(value.split_off(..12)?.try_into().ok()?)), varint::take(&mut value)?),
         };
         if last_number > MAX_NODE_NUMBER {
             return None;
         }
+        let field_expiry = match flags & HAS_FIELD_EXPIRY {
+            0 => FieldExpiry::default(),
+            _ => FieldExpiry { first_ms: varint::take(&mut value)?, last_ms: varint::take(&mut value)? },
+        };
         let (elements, data_len) = (varint::take(&mut value)?, varint::take(&mut value)?);
-        Some(Head { tree, last_number, elements, data_len, metadata: varint::take_bytes(&mut value)?, root: value })
+        let metadata = varint::take_bytes(&mut value)?;
+        Some(Head { tree, last_number, elements, data_len, field_expiry, metadata, root: value })
     }
 }
 

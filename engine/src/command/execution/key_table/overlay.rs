@@ -86,6 +86,10 @@ impl View for Overlay<'_> {
         self.base().into_iter().for_each(|base| base.note_expired(key));
     }
 
+    fn note_expired_field(&self, expires_at_ms: u64) {
+        self.base().into_iter().for_each(|base| base.note_expired_field(expires_at_ms));
+    }
+
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
         match self.loan(key) {
             Some(loan) => loan.stored().map(Some),

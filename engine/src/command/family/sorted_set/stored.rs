@@ -58,7 +58,17 @@ impl<'a> SortedSet<'a> {
         Tree::open(cx, key, ValueType::SortedSet).map(SortedSet)
     }
 
-    pub(super) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
+    /// Wraps a new tree.
+    pub(in crate::command) fn of(tree: OpenTree<'a>) -> SortedSet<'a> {
+        SortedSet(tree)
+    }
+
+    /// Adds a member, unless it exists. Returns whether it is new.
+    pub(in crate::command) fn insert(&mut self, cx: &mut Evaluation<'_>, member: &[u8], score: f64) -> Evaluated<bool> {
+        self.update(cx, member, |old| Ok(old.is_none().then_some(score)))
+    }
+
+    pub(in crate::command) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         let len = self.len();
         self.0.save_counting(cx, len)
     }
@@ -161,7 +171,8 @@ impl<'a> SortedSet<'a> {
             members,
             sort_key,
             |_| 0,
-            |cx, to, value| {
+            |cx, to, member, value| {
+                to.push(cx, Item::Bytes(member))?;
                 let score = Double(score_of(value));
                 cx.spend(Limit::Work, score.work_to_show())?;
                 let text = score.text();

@@ -3,7 +3,9 @@
 use super::entries::Stream;
 use super::groups::{Activity, ConsumerGroup, Deliveries};
 use super::id::Path;
-use super::{Claim, Deferred, DeliveryTime, Interval, Progress, Reader, StreamId, checked, no_key_or_group};
+use super::{
+    Claim, Deferred, DeliveryTime, Interval, Progress, ReadPosition, Reader, StreamId, checked, no_key_or_group,
+};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -22,7 +24,7 @@ const ATTEMPTS_PER_CLAIM: u64 = 10;
 pub(super) fn read(
     cx: &mut Evaluation<'_>,
     keys: &[Bytes],
-    after: &[Deferred<Option<StreamId>>],
+    after: &[Deferred<ReadPosition>],
     count: u64,
     reader: Option<&Reader>,
 ) -> Evaluated {
@@ -37,16 +39,21 @@ pub(super) fn read(
         let entries = if let Some(reader) = reader {
             let mut group = open_for_read(cx, stream, key, &reader.group)?;
             match *checked(after)? {
-                Some(id) => Some(reader.read_pending(cx, &mut group, id, count, &mut portion)?),
-                None => reader.read_new(cx, &mut group, count, &mut portion)?,
+                ReadPosition::After(id) => Some(reader.read_pending(cx, &mut group, id, count, &mut portion)?),
+                ReadPosition::New | ReadPosition::Last => reader.read_new(cx, &mut group, count, &mut portion)?,
             }
-        } else if let Some(id) = *checked(after)?
-            && !portion.is_full()
-            && stream.has_entries_after(cx, id)?
-        {
-            Some(stream.range(cx, Interval::after(id), Order::Ascending, count, |_, len| portion.take(len))?)
         } else {
-            None
+            let (ids, order, count) = match *checked(after)? {
+                _ if portion.is_full() => continue,
+                ReadPosition::After(id) if stream.has_entries_after(cx, id)? => {
+                    (Interval::after(id), Order::Ascending, count)
+                }
+                ReadPosition::Last if stream.has_entries_after(cx, StreamId::ZERO)? => {
+                    (Interval::ALL, Order::Descending, 1)
+                }
+                _ => continue,
+            };
+            Some(stream.range(cx, ids, order, count, |_, len| portion.take(len))?)
         };
         if let Some(entries) = entries {
             found.push((reply_with(cx, key)?, entries.into()));

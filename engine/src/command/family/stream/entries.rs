@@ -52,6 +52,17 @@ impl<'a> Stream<'a> {
         Ok(Stream { tree, counters, saved: counters })
     }
 
+    /// Wraps a new tree.
+    pub(super) fn empty(mut tree: OpenTree<'a>) -> Stream<'a> {
+        tree.set_metadata(&encode(&Counters::default()));
+        Stream { tree, counters: Counters::default(), saved: Counters::default() }
+    }
+
+    /// Sets the counters that do not follow from the entries.
+    pub(super) fn restore_counters(&mut self, last_id: StreamId, max_deleted_id: StreamId, entries_added: u64) {
+        self.counters = Counters { last_id, max_deleted_id, entries_added, ..self.counters };
+    }
+
     pub(super) fn save(mut self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
         if self.counters != self.saved {
             let mut buffer = [0; size_of::<Counters>() / 8 * varint::MAX_LEN];
@@ -267,6 +278,11 @@ impl<'a> Stream<'a> {
 /// The visitor of a [range](Stream::range) that is returned whole.
 pub(super) fn whole(_: StreamId, _: usize) -> Walk {
     Walk::On
+}
+
+/// Returns the alternating fields and values in the value of an entry, unless that is malformed.
+pub(super) fn decode_fields(mut value: &[u8]) -> Option<Vec<&[u8]>> {
+    (0..varint::take(&mut value)?.checked_mul(2)?).map(|_| varint::take_bytes(&mut value)).collect()
 }
 
 /// Returns whether the value is well formed.

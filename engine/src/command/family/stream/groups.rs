@@ -92,11 +92,21 @@ impl<'s, 't> ConsumerGroup<'s, 't> {
         name: &[u8],
         progress: Progress,
     ) -> Evaluated<()> {
-        let last_id = progress.last_id.unwrap_or(stream.counters().last_id);
-        let state = State { number: stream.new_number(), last_id, entries_read: progress.entries_read };
-        let is_new = stream.tree.put(cx, &Path::groups().bytes(name), &encode(&state))?;
+        let is_new = ConsumerGroup::insert(cx, stream, name, progress)?;
         stream.notify(cx, "xgroup-create");
         if is_new { Ok(()) } else { Err(CommandError::GroupExists.into()) }
+    }
+
+    /// Writes an empty group. Returns whether its name is new; the command must fail otherwise.
+    pub(super) fn insert(
+        cx: &mut Evaluation<'_>,
+        stream: &mut Stream,
+        name: &[u8],
+        progress: Progress,
+    ) -> Evaluated<bool> {
+        let last_id = progress.last_id.unwrap_or(stream.counters().last_id);
+        let state = State { number: stream.new_number(), last_id, entries_read: progress.entries_read };
+        stream.tree.put(cx, &Path::groups().bytes(name), &encode(&state))
     }
 
     pub(super) fn destroy(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
@@ -184,6 +194,22 @@ impl<'s, 't> ConsumerGroup<'s, 't> {
             self.stream.tree.put(cx, &key, &encode(&consumer))?;
         }
         Ok(consumer)
+    }
+
+    /// Returns a consumer. If it does not exist, creates it with these times and without a notification.
+    pub(super) fn restore_consumer(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        name: &[u8],
+        seen_at_ms: u64,
+        active_at_ms: Option<u64>,
+    ) -> Evaluated<Consumer> {
+        if let Some(consumer) = self.consumer(cx, name)? {
+            return Ok(consumer);
+        }
+        let (key, number) = (self.consumers().bytes(name), self.stream.new_number());
+        let consumer = Consumer { number, seen_at_ms, active_at_ms };
+        self.stream.tree.put(cx, &key, &encode(&consumer)).map(|_| consumer)
     }
 
     /// Returns the number of entries that were pending for it.

@@ -3,9 +3,10 @@
 use super::{key, keys};
 use crate::command::family::collection::{Indexes, MemberScan, Sample};
 use crate::command::family::hash::{HashOperation, Parts};
+use crate::command::family::keyspace::{ExpiryRule, TimeForm};
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::set::{SetOperation, SetOperator};
-use crate::command::{HashCommand, ListCommand, Pattern, SetCommand};
+use crate::command::{Expiry, HashCommand, ListCommand, Pattern, PutMode, SetCommand};
 
 pub(super) const SAMPLE: Sample = Sample { count: Some(2), seed: 300 };
 
@@ -28,6 +29,17 @@ pub(super) fn hash() -> Vec<HashCommand> {
         HashOperation::Length,
         HashOperation::Random { sample: SAMPLE, with_values: true },
         HashOperation::Scan(scan()),
+        HashOperation::ScanFields(scan()),
+        HashOperation::Take { fields: keys() },
+        HashOperation::SetExpiring {
+            entries: vec![(field(), "value".into())],
+            expiry: Expiry::InMs(300),
+            mode: PutMode::Upsert,
+        },
+        HashOperation::SetExpiry { fields: keys(), expiry: Expiry::AtMs(300), rule: ExpiryRule::IfLater },
+        HashOperation::GetAndExpire { fields: keys(), expiry: Expiry::Never },
+        HashOperation::TimeToLive { fields: keys(), form: TimeForm::InMs },
+        HashOperation::Sweep { limit: 300 },
     ];
     all.extend([Parts::Fields, Parts::Values, Parts::Both].map(HashOperation::GetAll));
     all.into_iter().map(|operation| HashCommand { key: key(), operation }).collect()

@@ -2,8 +2,8 @@
 
 use super::{key, keys};
 use crate::command::family::stream::{
-    Claim, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress, Reader,
-    StreamId, StreamOperation as Op, Trim,
+    Claim, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress, ReadPosition,
+    Reader, StreamId, StreamOperation as Op, Trim,
 };
 use crate::command::{Order, StreamCommand};
 
@@ -43,7 +43,12 @@ pub(super) fn samples() -> Vec<StreamCommand> {
     let others = [
         StreamCommand::Read {
             keys: keys(),
-            after: vec![Ok(Some(first)), Err(InvalidArguments("e".into()))],
+            after: vec![
+                Ok(ReadPosition::After(first)),
+                Ok(ReadPosition::New),
+                Ok(ReadPosition::Last),
+                Err(InvalidArguments("e".into())),
+            ],
             count: 5,
             reader,
         },

@@ -47,6 +47,7 @@ impl SalvageReport {
         let hexadecimal = || key.name.iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).map(char::from);
         match key.space {
             Space::SCRIPTS => ("script".into(), hexadecimal().collect()),
+            Space::LIBRARIES => ("library".into(), format!("\"{}\"", key.name.escape_ascii())),
             Space::DELIVERIES => ("delivery".into(), hexadecimal().collect()),
             database => (database.to_string(), format!("\"{}\"", key.name.escape_ascii())),
         }
@@ -56,6 +57,7 @@ impl SalvageReport {
     pub fn unlisted(&self) -> Vec<String> {
         let contents = |space: Space| match space {
             Space::SCRIPTS => "scripts".to_string(),
+            Space::LIBRARIES => "function libraries".to_string(),
             Space::DELIVERIES => "deliveries of popped jobs".to_string(),
             database => format!("keys of database {database}"),
         };

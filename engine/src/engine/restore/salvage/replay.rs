@@ -18,9 +18,10 @@
 
 use super::ledger::Ledger;
 use super::structure;
+use crate::command::family::hash::HashOperation;
 use crate::command::{
-    Access, Action, Apply, Command, Context, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush, Footprint, Head,
-    KeyspaceCommand, MAX_KEY_LEN, MAX_RANGE_LIMIT, PutMode, Reply, StringCommand,
+    Access, Action, Apply, Command, Context, DatabaseCommand, DeliveryCommand, Effect, Expiry, Flush, Footprint,
+    HashCommand, Head, KeyspaceCommand, MAX_KEY_LEN, MAX_RANGE_LIMIT, PutMode, Reply, StringCommand,
 };
 use crate::engine::{Engine, Interrupt, Store};
 use crate::error::Fault;
@@ -169,6 +170,7 @@ impl<'c> VerdictUpdate<'_, 'c> {
     fn follow(&mut self, part: &'c Command, reply: &Reply) -> Result<(), Fault> {
         match &part.action {
             Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => {}
+            Action::Hash(HashCommand { operation: HashOperation::Sweep { .. }, .. }) => {}
             Action::Database(DatabaseCommand::DeleteRange(query))
                 if query.limit > MAX_RANGE_LIMIT && !matches!(reply, Reply::Failed(_)) => {}
             _ if !is_overwrite(part) && self.reads_uncertain(part) => self.doubt_writes(part)?,

@@ -58,6 +58,7 @@ pub(super) fn mend(
                     scripts.insert(id, value.len() as u32);
                     continue;
                 }
+                Space::LIBRARIES => continue,
                 Space::DELIVERIES if is_delivery(&key.name, &value) => continue,
                 Space::ANCHORS if let Some(owner) = TreeId::owner(&value) => {
                     if ledger.may_be_unnamed(owner) && !store.contains(owner)? {

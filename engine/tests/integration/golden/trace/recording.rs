@@ -16,7 +16,7 @@ use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::family::set::SetOperation;
 use skink_engine::command::family::sorted_set::{Rule, Selection, SortedSetOperation};
 use skink_engine::command::family::stream::{
-    GroupOperation, Keep, NewId, Progress, Reader, StreamId, StreamOperation, Trim,
+    GroupOperation, Keep, NewId, Progress, ReadPosition, Reader, StreamId, StreamOperation, Trim,
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
@@ -215,7 +215,9 @@ fn insert(value_type: ValueType, key: &Bytes, elements: impl Iterator<Item = Byt
             let progress = Ok(Progress { last_id: Some(StreamId::ZERO), entries_read: None });
             commands.push(on_stream(StreamOperation::CreateGroup { name: "g".into(), progress, creates_stream: true }));
             let reader = Some(Box::new(Reader { group: "g".into(), consumer: "a".into(), acknowledges: true }));
-            commands.push(StreamCommand::Read { keys: vec![key], after: vec![Ok(None)], count, reader }.into());
+            commands.push(
+                StreamCommand::Read { keys: vec![key], after: vec![Ok(ReadPosition::New)], count, reader }.into(),
+            );
             transaction(commands).into()
         }
     }

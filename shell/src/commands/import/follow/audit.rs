@@ -111,7 +111,7 @@ fn epoch(info: &Info) -> String {
 fn writes(info: &Info) -> u64 {
     let may_write = |name: &str| match name {
         // The commands of a transaction count when they are queued, which may have been before the import.
-        "eval" | "evalsha" | "exec" => true,
+        "eval" | "evalsha" | "fcall" | "exec" => true,
         "statement" => false,
         _ => table::with_subcommands().find(|spec| spec.name == name).is_some_and(|spec| spec.flags.has(Flags::WRITE)),
     };

@@ -5,7 +5,8 @@ use crate::dump::pages::PageError;
 use thiserror::Error;
 
 /// The ACL rules that the source's user needs.
-pub const SOURCE_RULES: &str = "~* +@read +select +info +time +ping +client|tracking +subscribe &__redis__:invalidate";
+pub const SOURCE_RULES: &str =
+    "~* +@read +select +info +time +function|list +ping +client|tracking +subscribe &__redis__:invalidate";
 
 /// Why an import with `--follow` failed.
 #[derive(Debug, Error)]

@@ -1,6 +1,18 @@
 //! Hashes, lists and sets. The replies read the same in both protocol versions.
 
 pub(super) const HASHES: &[(&str, &str)] = &[
+    ("HSETEX fields EX 100 FIELDS 1 f v", ":1"),
+    ("HEXPIRE fields 200 FIELDS 1 f", "[:1]"),
+    ("HPEXPIRE fields 300000 LT FIELDS 1 f", "[:0]"),
+    ("HEXPIREAT fields 9000000000 FIELDS 1 f", "[:1]"),
+    ("HPEXPIRETIME fields FIELDS 1 f", "[:9000000000000]"),
+    ("HPEXPIREAT fields 8000000000000 FIELDS 1 f", "[:1]"),
+    ("HEXPIRETIME fields FIELDS 1 f", "[:8000000000]"),
+    ("HGETEX fields PERSIST FIELDS 1 f", r#"["v"]"#),
+    ("HPERSIST fields FIELDS 1 f", "[:-1]"),
+    ("HTTL fields FIELDS 1 f", "[:-1]"),
+    ("HGETDEL fields FIELDS 1 f", r#"["v"]"#),
+    ("HPTTL fields FIELDS 1 f", "[:-2]"),
     ("HSET hash z 1 z 2 b 3", ":2"),
     ("HMSET hash a 4", "+OK"),
     ("HSETNX hash a 5", ":0"),

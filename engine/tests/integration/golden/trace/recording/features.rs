@@ -11,7 +11,7 @@ use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::family::set::SetOperation;
 use skink_engine::command::family::sorted_set::{Rule, Selection, SortedSetOperation};
 use skink_engine::command::family::stream::{
-    Claim, GroupOperation, Keep, NewId, Reader, StreamId, StreamOperation, Trim,
+    Claim, GroupOperation, Keep, NewId, ReadPosition, Reader, StreamId, StreamOperation, Trim,
 };
 use skink_engine::command::family::string::SubsequenceOutput;
 use skink_engine::command::{
@@ -191,7 +191,7 @@ pub(super) fn consumers(recorder: &mut Recorder<'_>) {
     let on_group = |operation| on_stream(StreamOperation::Group { name: "g".into(), operation });
     let read = |consumer: &'static str, acknowledges, count| {
         let reader = Some(Box::new(Reader { group: "g".into(), consumer: consumer.into(), acknowledges }));
-        StreamCommand::Read { keys: vec![KEY], after: vec![Ok(None)], count, reader }
+        StreamCommand::Read { keys: vec![KEY], after: vec![Ok(ReadPosition::New)], count, reader }
     };
     recorder.run(StreamCommand::Probe { keys: vec![KEY], group: "g".into() });
     recorder.refill(ValueType::Stream, short_members(20));

@@ -8,7 +8,8 @@ use skink_engine::command::family::list::{ListOperation, Side};
 use skink_engine::command::family::set::SetOperation;
 use skink_engine::command::family::sorted_set::SortedSetOperation;
 use skink_engine::command::family::stream::{
-    Claim, GroupOperation, Keep, NewId, Progress, Reader, SEEN_PRECISION_MS, StreamId, StreamOperation, Trim,
+    Claim, GroupOperation, Keep, NewId, Progress, ReadPosition, Reader, SEEN_PRECISION_MS, StreamId, StreamOperation,
+    Trim,
 };
 use skink_engine::command::{
     Action, Command, CommandError, ENTRY_MARGIN, Expiry, HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order,
@@ -143,7 +144,7 @@ fn on_group(operation: GroupOperation) -> Command {
 
 fn read_as(consumer: &'static str, count: u64) -> Command {
     let reader = Some(Box::new(Reader { group: "g".into(), consumer: consumer.into(), acknowledges: true }));
-    StreamCommand::Read { keys: vec![KEY], after: vec![Ok(None)], count, reader }.into()
+    StreamCommand::Read { keys: vec![KEY], after: vec![Ok(ReadPosition::New)], count, reader }.into()
 }
 
 /// Asks each command that may stop early for more than its portion. The lengths make the overhead per element decide
@@ -179,7 +180,13 @@ pub(super) fn portions(recorder: &mut Recorder<'_>) {
     let claim = Claim { consumer: "b".into(), ..Claim::default() };
     let ids = Vec::from_iter((0..40).map(|sequence| StreamId { ms: STREAM_MS, sequence }));
     for command in [
-        StreamCommand::Read { keys: vec![KEY], after: vec![Ok(Some(StreamId::ZERO))], count: 100, reader: None }.into(),
+        StreamCommand::Read {
+            keys: vec![KEY],
+            after: vec![Ok(ReadPosition::After(StreamId::ZERO))],
+            count: 100,
+            reader: None,
+        }
+        .into(),
         read_as("a", 100),
         read_as("a", 8),
         on_group(GroupOperation::Claim(Ok((claim.clone(), ids, StreamId::ZERO)))),

@@ -1,0 +1,229 @@
+//! `DUMP` and `RESTORE`: a value of any type as one string, in the [format of Redis](crate::command::rdb).
+
+use super::chunks::read_all;
+use super::collection::{member_key, member_of};
+use super::hash::{Hash, MAX_FIELD_EXPIRY_MS, NewExpiry};
+use super::options::Expiry;
+use super::sorted_set::SortedSet;
+use super::stream::{self, RestoredStream};
+use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
+use crate::command::encoding::shared;
+use crate::command::evaluation::tree::{OpenTree, Tree, WORK_PER_ENTRY};
+use crate::command::evaluation::view::Walk;
+use crate::command::evaluation::{Evaluated, Evaluation, Stop};
+use crate::command::notification::EventClass;
+use crate::command::range::Order;
+use crate::command::rdb::{Encoder, Limits, Obstacle, Payload, Piece, RdbError};
+use crate::command::reply::{CommandError, Reply};
+use crate::command::sizes::{Limit, MAX_WRITTEN_LEN};
+use crate::key::ValueType;
+use crate::version::Since::Always;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The most bytes that an element takes in a payload besides its strings.
+const ELEMENT_OVERHEAD: usize = 8;
+/// A packed node of a collection may have this many bytes more than the longest value.
+const NODE_MARGIN: usize = 1 << 20;
+
+/// A command on the serialized form of a value.
+#[allow(missing_docs, reason = "each variant describes its fields")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DumpCommand {
+    /// Replies with the payload of a key, without the key's own expiry, or with null.
+    Dump { key: Bytes },
+    /// Creates a key from a payload: [`Reply::Written`]. Unless it may `replace` the key, it fails if that exists.
+    Restore {
+        key: Bytes,
+        #[serde(deserialize_with = "shared::bytes")]
+        payload: Bytes,
+        expiry: Expiry,
+        replace: bool,
+    },
+}
+
+impl DumpCommand {
+    pub(in crate::command) fn describe(&self) -> Description<'_> {
+        let (key, usage, sets_expiry, cost) = match self {
+            Self::Dump { key } => (key, Usage::Read, false, CostModel::returns(u64::MAX)),
+            // A payload may be compressed, so its length does not bound what it writes.
+            Self::Restore { key, expiry, .. } => {
+                (key, Usage::Write, expiry.is_time(), CostModel::SMALL.at_worst(WorstCase::Unbounded))
+            }
+        };
+        Description { since: Always, keys: Keys::one(key), usage, sets_expiry, cost }
+    }
+
+    pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {
+        match self {
+            Self::Dump { key } => dump(cx, key),
+            Self::Restore { key, replace: false, .. } if cx.lookup(key)?.is_some() => {
+                Err(CommandError::TargetExists.into())
+            }
+            Self::Restore { key, payload, expiry, .. } => restore(cx, key, payload, *expiry),
+        }
+    }
+}
+
+/// Pays for adding an element with `len` bytes to a payload.
+pub(super) fn pay_for_element(cx: &mut Evaluation<'_>, len: usize) -> Evaluated<()> {
+    cx.spend(Limit::ReplyBytes, (len + ELEMENT_OVERHEAD) as u64)?;
+    cx.spend(Limit::Work, (len / 2 + ELEMENT_OVERHEAD) as u64)
+}
+
+fn dump(cx: &mut Evaluation<'_>, key: &Bytes) -> Evaluated {
+    let Some(stored) = cx.lookup(key)? else { return Ok(Reply::Null) };
+    let value_type = stored.value_type;
+    let mut encoder = Encoder::begin(value_type, 0);
+    match value_type {
+        ValueType::String | ValueType::ChunkedString => {
+            pay_for_element(cx, stored.value_len())?;
+            encoder.string(&read_all(cx, key, Some(stored))?);
+        }
+        ValueType::List | ValueType::Set => {
+            let mut tree = Tree::open(cx, key, value_type)?;
+            encoder.number(tree.len());
+            tree.walk(cx, 0..u64::MAX, Order::Ascending, |cx, key, value| {
+                let element = if value_type == ValueType::List { value } else { member_of(key) };
+                pay_for_element(cx, element.len())?;
+                encoder.string(element);
+                Ok(Walk::On)
+            })?;
+        }
+        ValueType::SortedSet => {
+            let mut set = SortedSet::open(cx, key)?;
+            encoder.number(set.len());
+            set.walk(cx, 0..set.len(), Order::Descending, |cx, member, score| {
+                pay_for_element(cx, member.len() + size_of::<f64>())?;
+                encoder.string(member);
+                encoder.score(score);
+                Ok(Walk::On)
+            })?;
+        }
+        ValueType::Hash => {
+            let mut hash = Hash::open(cx, key)?;
+            encoder = Encoder::begin(value_type, hash.next_expiry_ms(cx)?);
+            encoder.number(hash.len());
+            hash.for_each(cx, |cx, name, value, expires_at_ms| {
+                pay_for_element(cx, name.len() + value.len())?;
+                encoder.field(name, value, expires_at_ms);
+                Ok(())
+            })?;
+        }
+        ValueType::Stream => stream::dump(cx, key, &mut encoder)?,
+    }
+    Ok(Reply::Bytes(encoder.finish().into()))
+}
+
+/// Returns the error of Redis for a payload that has a valid checksum, but invalid contents.
+pub(super) fn bad_format() -> Stop {
+    CommandError::Other("Bad data format".into()).into()
+}
+
+impl From<RdbError> for Stop {
+    fn from(error: RdbError) -> Stop {
+        match error {
+            RdbError::Unsupported(text) => CommandError::Other(format!("Bad data format: {text}").into()).into(),
+            RdbError::Io(_) | RdbError::Truncated | RdbError::Corrupt(_) => bad_format(),
+        }
+    }
+}
+
+/// A value that `RESTORE` is building.
+enum Restored {
+    NotBegun,
+    String(Bytes),
+    List(OpenTree<'static>),
+    Set(OpenTree<'static>),
+    SortedSet(SortedSet<'static>),
+    Hash(Hash<'static>),
+    Stream(RestoredStream),
+}
+
+fn restore(cx: &mut Evaluation<'_>, key: &Bytes, payload: &[u8], expiry: Expiry) -> Evaluated {
+    cx.spend(Limit::Work, payload.len() as u64 / 2)?;
+    let payload = Payload::verify(payload).ok_or(CommandError::Other(Payload::INVALID.into()))?;
+    let (expires_at_ms, max_value_len) = (expiry.resolve(cx.context.now_ms, None)?, cx.context.max_value_len);
+    let max_expanded_len = (MAX_WRITTEN_LEN + max_value_len) as u64;
+    let (mut value, mut elements) = (Restored::NotBegun, 0);
+    let limits = Limits { max_string_len: max_value_len + NODE_MARGIN, max_expanded_len };
+    let obstacle = payload.read_value(limits, &mut |piece| match piece {
+        Piece::Begin(value_type) => {
+            Restored::begin(cx, key, value_type, expires_at_ms.unwrap_or(0)).map(|it| value = it)
+        }
+        piece => value.add(cx, piece).map(|()| elements += 1),
+    })?;
+    match obstacle {
+        Some(obstacle @ Obstacle::TooLong) => return Err(CommandError::TooLarge(obstacle.to_string().into()).into()),
+        Some(obstacle) => return Err(RdbError::Unsupported(obstacle.to_string().into()).into()),
+        None if elements == 0 => return Err(bad_format()),
+        None => {}
+    }
+    match expires_at_ms {
+        Some(expires_at_ms) if !matches!(&value, Restored::Hash(hash) if hash.len() == 0) => {
+            cx.notify_recreated(key)?;
+            value.save(cx, key, expires_at_ms)?;
+        }
+        _ if cx.lookup(key)?.is_some() => cx.delete(key)?,
+        _ => {}
+    }
+    cx.notify_result(EventClass::Generic, "restore", key);
+    Ok(Reply::Written(cx.context.revision))
+}
+
+impl Restored {
+    fn begin(cx: &mut Evaluation<'_>, key: &[u8], value_type: ValueType, expires_at_ms: u64) -> Evaluated<Restored> {
+        let mut tree = Tree::replacing(cx, key, value_type)?;
+        tree.set_expiry(expires_at_ms);
+        Ok(match value_type {
+            ValueType::String | ValueType::ChunkedString => Restored::String(Bytes::new()),
+            ValueType::List => Restored::List(tree),
+            ValueType::Set => Restored::Set(tree),
+            ValueType::SortedSet => Restored::SortedSet(SortedSet::of(tree)),
+            ValueType::Hash => Restored::Hash(Hash::of(tree)),
+            ValueType::Stream => Restored::Stream(RestoredStream::new(tree)),
+        })
+    }
+
+    fn add(&mut self, cx: &mut Evaluation<'_>, piece: Piece<'_>) -> Evaluated<()> {
+        let longest = match piece {
+            Piece::Element(bytes) | Piece::Member(bytes, _) => bytes.len(),
+            Piece::Field { name, value, .. } => name.len().max(value.len()),
+            _ => 0,
+        };
+        cx.check_value_len(longest as u64)?;
+        let is_new = match (self, piece) {
+            (Restored::String(string), Piece::Element(bytes)) => {
+                *string = Bytes::copy_from_slice(bytes);
+                true
+            }
+            (Restored::List(list), Piece::Element(element)) => list.push(cx, &[], element).map(|()| true)?,
+            (Restored::Set(set), Piece::Element(member)) => set.put(cx, &member_key(&[], member), &[])?,
+            (Restored::SortedSet(set), Piece::Member(member, score)) => set.insert(cx, member, score)?,
+            (Restored::Hash(_), Piece::Field { expires_at_ms, .. })
+                if (1..=cx.context.now_ms).contains(&expires_at_ms) =>
+            {
+                cx.spend(Limit::Work, WORK_PER_ENTRY).map(|()| true)?
+            }
+            (Restored::Hash(hash), Piece::Field { name, value, expires_at_ms }) => {
+                let before = hash.len();
+                hash.set(cx, name, value, NewExpiry::At(expires_at_ms.min(MAX_FIELD_EXPIRY_MS)))?;
+                hash.len() > before
+            }
+            (Restored::Stream(stream), piece) => stream.add(cx, piece).map(|()| true)?,
+            _ => unreachable!("the pieces of a value fit its type"),
+        };
+        if is_new { Ok(()) } else { Err(bad_format()) }
+    }
+
+    fn save(self, cx: &mut Evaluation<'_>, key: &Bytes, expires_at_ms: u64) -> Evaluated<()> {
+        match self {
+            Restored::NotBegun => unreachable!("a value with elements has begun"),
+            Restored::String(string) => cx.put(key, ValueType::String, string, expires_at_ms),
+            Restored::List(tree) | Restored::Set(tree) => tree.save(cx),
+            Restored::SortedSet(set) => set.save(cx),
+            Restored::Hash(hash) => hash.save(cx),
+            Restored::Stream(stream) => stream.save(cx),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The primitives of the format: lengths, times and strings.
+//!
+//! | first byte | length |
+//! | --- | --- |
+//! | `00xxxxxx` | those 6 bits |
+//! | `01xxxxxx` | those and the next 8 bits |
+//! | `0x80`, `0x81` | the next 4 or 8 bytes, big-endian |
+//! | `0xC0` to `0xC2` | none: the string is an integer of 1, 2 or 4 bytes, little-endian |
+//! | `0xC3` | none: the string is compressed with LZF, and its two lengths follow |
+
+use super::RdbError::{self, Corrupt, Truncated};
+use super::{EntryId, Limits};
+use crc::{CRC_64_REDIS, Crc, Digest, Table};
+use std::io::{ErrorKind, Read};
+
+pub(super) static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// A string is read in steps of this many bytes, so that a false length allocates little.
+const STEP_LEN: usize = 64 << 10;
+
+/// A reader that counts and checksums what it has read.
+pub(super) struct Input<R> {
+    reader: R,
+    offset: u64,
+    digest: Digest<'static, u64, Table<16>>,
+    limits: Limits,
+}
+
+impl<R: Read> Input<R> {
+    pub(super) fn new(reader: R, limits: Limits) -> Input<R> {
+        Input { reader, offset: 0, digest: CHECKSUM.digest(), limits }
+    }
+
+    /// Returns the number of bytes read.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Returns the checksum of those bytes.
+    pub(super) fn checksum(&self) -> u64 {
+        self.digest.clone().finalize()
+    }
+
+    fn fill(&mut self, buffer: &mut [u8]) -> Result<(), RdbError> {
+        match self.reader.read_exact(buffer) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(Truncated),
+            result => result.map_err(RdbError::Io)?,
+        }
+        self.digest.update(buffer);
+        self.offset += buffer.len() as u64;
+        Ok(())
+    }
+
+    /// Returns whether no byte is left. Otherwise it consumes one.
+    pub(super) fn is_at_end(&mut self) -> Result<bool, RdbError> {
+        match self.byte() {
+            Err(Truncated) => Ok(true),
+            result => result.map(|_| false),
+        }
+    }
+
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
+        let mut bytes = [0; N];
+        self.fill(&mut bytes).map(|()| bytes)
+    }
+
+    pub(super) fn byte(&mut self) -> Result<u8, RdbError> {
+        self.array().map(|[byte]| byte)
+    }
+
+    /// Reads milliseconds since the Unix epoch. Returns `None` for a negative number, which stands for no time.
+    pub(super) fn time(&mut self) -> Result<Option<u64>, RdbError> {
+        Ok(u64::try_from(i64::from_le_bytes(self.array()?)).ok())
+    }
+
+    pub(super) fn len(&mut self) -> Result<u64, RdbError> {
+        let first = self.byte()?;
+        self.len_after(first)
+    }
+
+    fn len_after(&mut self, first: u8) -> Result<u64, RdbError> {
+        Ok(match first {
+            ..0x40 => first.into(),
+            0x40..0x80 => u16::from_be_bytes([first & 0x3f, self.byte()?]).into(),
+            0x80 => u32::from_be_bytes(self.array()?).into(),
+            0x81 => u64::from_be_bytes(self.array()?),
+            _ => return Err(Corrupt("a length has an unknown encoding")),
+        })
+    }
+
+    /// Reads an id that is written as two lengths.
+    pub(super) fn id(&mut self) -> Result<EntryId, RdbError> {
+        Ok((self.len()?, self.len()?))
+    }
+
+    /// Reads a string. Passes over one that exceeds the limits, and returns `None`.
+    pub(super) fn string(&mut self) -> Result<Option<Vec<u8>>, RdbError> {
+        let integer = |number: i32| Ok(Some(number.to_string().into_bytes()));
+        match self.byte()? {
+            0xc0 => integer(i8::from_le_bytes(self.array()?).into()),
+            0xc1 => integer(i16::from_le_bytes(self.array()?).into()),
+            0xc2 => integer(i32::from_le_bytes(self.array()?)),
+            0xc3 => {
+                let (compressed_len, len) = (self.len()?, self.len()?);
+                let fits = len <= self.limits.max_expanded_len.min(self.limits.max_string_len as u64);
+                let Some(compressed) = self.bytes(compressed_len)?.filter(|_| fits) else { return Ok(None) };
+                self.limits.max_expanded_len -= len;
+                decompress(&compressed, len as usize).map(Some).ok_or(Corrupt("a compressed string is invalid"))
+            }
+            first => self.len_after(first).and_then(|len| self.bytes(len)),
+        }
+    }
+
+    fn bytes(&mut self, mut len: u64) -> Result<Option<Vec<u8>>, RdbError> {
+        let (mut bytes, is_kept) = (Vec::new(), len <= self.limits.max_string_len as u64);
+        while len > 0 {
+            let (start, step) = (if is_kept { bytes.len() } else { 0 }, len.min(STEP_LEN as u64));
+            bytes.resize(start + step as usize, 0);
+            self.fill(&mut bytes[start..])?;
+            len -= step;
+        }
+        Ok(is_kept.then_some(bytes))
+    }
+}
+
+/// Expands LZF data, which must have exactly `len` bytes then. It consists of literal runs and back references.
+fn decompress(mut data: &[u8], len: usize) -> Option<Vec<u8>> {
+    let mut output = Vec::new();
+    while let Some(control) = data.split_off_first().map(|byte| usize::from(*byte)) {
+        if control < 32 {
+            output.extend_from_slice(data.split_off(..=control)?);
+        } else {
+            let extra = if control >> 5 == 7 { usize::from(*data.split_off_first()?) } else { 0 };
+            let distance = ((control & 31) << 8 | usize::from(*data.split_off_first()?)) + 1;
+            let (start, mut left) = (output.len().checked_sub(distance)?, (control >> 5) + extra + 2);
+            // A reference may overlap its own output, and then repeats.
+            while left > 0 {
+                let step = left.min(output.len() - start);
+                output.extend_from_within(start..start + step);
+                left -= step;
+            }
+        }
+        if output.len() > len {
+            return None;
+        }
+    }
+    (output.len() == len).then_some(output)
+}

@@ -1,0 +1,175 @@
+//! Function libraries in the VM: their first line, their registration, and calls of their functions.
+
+use super::compiler::{FLAGS, Script};
+use super::errors::{self, excerpt};
+use super::run::Run;
+use super::{Abort, Host, Sha, Vm, direct, libraries, sha1};
+use crate::redis::{RequestError, invalid};
+use crate::resp::{Arguments, Frame, ReplyWriter};
+use bytes::Bytes;
+use mlua::{LuaString, Table, Value};
+use skink_engine::command::family::library::Function;
+
+/// The most bytes in the name of a library or a function. The prelude has the same limit.
+const MAX_NAME_LEN: usize = 1024;
+
+/// The function that a [`Script`] calls after it has run as the top level of its library.
+#[derive(Debug, Clone)]
+pub(crate) struct Callee {
+    name: String,
+    /// What the statistics of scripts show for the library.
+    pub(crate) label: String,
+}
+
+/// Identifies a library's source among compiled scripts. It is no script's digest, so `EVAL` cannot reach the library.
+pub(crate) fn library_id(source: &[u8]) -> Sha {
+    sha1(source).map(|byte| !byte)
+}
+
+/// Returns the name in the first line of a library, such as `#!lua name=jobs`.
+///
+/// # Errors
+/// The line is missing or invalid. The error is the reply of Redis.
+pub fn library_name(source: &[u8]) -> Result<String, RequestError> {
+    let line = source.strip_prefix(b"#!").ok_or(invalid("Missing library metadata"))?;
+    let line = excerpt(&line[..memchr::memchr(b'\n', line).ok_or(invalid("Invalid library metadata"))?]);
+    let (mut words, mut name) = (line.split_ascii_whitespace(), None);
+    let engine = words.next().unwrap_or_default();
+    for word in words {
+        match word.split_once('=') {
+            Some((key, value)) if key.eq_ignore_ascii_case("name") => {
+                if name.replace(value.trim_matches(['"', '\''])).is_some() {
+                    return Err(invalid("Invalid metadata value, name argument was given multiple times"));
+                }
+            }
+            _ => return Err(invalid(format!("Invalid metadata value given: {word}"))),
+        }
+    }
+    let name = name.ok_or(invalid("Library name was not given"))?;
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
+        Err(invalid(
+            "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long",
+        ))
+    } else if name.len() > MAX_NAME_LEN {
+        Err(invalid(format!("a library's name may have at most {MAX_NAME_LEN} bytes")))
+    } else if engine.eq_ignore_ascii_case("lua") {
+        Ok(name.into())
+    } else {
+        Err(invalid(format!("Engine '{engine}' not found")))
+    }
+}
+
+impl Script {
+    /// Turns a compiled library into the call of one of its functions.
+    pub(crate) fn calling(self, library: &str, function: &Function) -> Script {
+        let callee = Callee { name: function.name.clone(), label: format!("#!lua name={library}") };
+        let is_read_only = function.flags.iter().any(|flag| flag == "no-writes");
+        Script { is_read_only, callee: Some(Box::new(callee)), ..self }
+    }
+}
+
+/// The host of a library's top level, which may run no commands.
+struct Loading;
+
+const NO_COMMANDS: &str = "commands can only be called inside a function, not while its library is loaded";
+
+impl Host for Loading {
+    fn call(&mut self, _: Arguments) -> Result<Frame, Abort> {
+        Ok(Frame::error(format!("ERR {NO_COMMANDS}")))
+    }
+
+    fn is_allowed(&self, _: Arguments) -> Result<bool, RequestError> {
+        Err(invalid(NO_COMMANDS))
+    }
+}
+
+/// The top level of a library has failed. This is the error reply, with its code.
+struct LoadError(String);
+
+impl Vm {
+    /// Compiles and caches a library. `Err` is the error reply.
+    pub(crate) fn compile_library(&mut self, source: &[u8]) -> Result<Script, RequestError> {
+        let script = Script::compile_library(&self.lua, library_id(source), source)?;
+        self.keep(&script);
+        Ok(script)
+    }
+
+    /// Runs the top level of a compiled library, and returns the functions that it registers, or the error reply.
+    ///
+    /// # Errors
+    /// The library has exceeded a limit.
+    pub(crate) fn register(&mut self, library: &Script) -> Result<Result<Vec<Function>, RequestError>, Abort> {
+        let mut functions = Ok(Vec::new());
+        self.limits.enforce(&self.lua, || {
+            let loaded = self.load(library);
+            self.environment.leave(&self.lua)?;
+            functions = match loaded? {
+                Ok(registered) => {
+                    Ok(registered.sequence_values().map(|it| describe(&it?)).collect::<Result<_, _>>()?)
+                }
+                Err(LoadError(text)) => Err(invalid(format!("Error registering functions: {text}"))),
+            };
+            Ok(())
+        })?;
+        Ok(functions.and_then(|it| if it.is_empty() { Err(invalid("No functions registered")) } else { Ok(it) }))
+    }
+
+    /// Runs the top level of a library. Returns the prelude's table of its functions, or its error.
+    fn load(&self, library: &Script) -> mlua::Result<Result<Table, LoadError>> {
+        libraries::reset(&self.lua);
+        self.environment.enter_library(&self.lua)?;
+        let mut host = Loading;
+        let run = Run::new(&self.lua, &self.limits, &mut host);
+        let result = direct::with_current(&run, || self.environment.loader.call(&library.function));
+        run.resume_panic();
+        Ok(match result? {
+            (true, Value::Table(registered)) => Ok(registered),
+            (_, error) => Err(LoadError(errors::in_library(&error))),
+        })
+    }
+
+    /// Loads a library, calls one of its functions, and writes the reply.
+    pub(super) fn call_function(
+        &self,
+        (library, callee): (&Script, &Callee),
+        inputs: [&[Bytes]; 2],
+        run: &Run<'_>,
+        reply: &mut ReplyWriter<'_>,
+    ) -> mlua::Result<()> {
+        let entry = self.load(library)?.and_then(|registered| {
+            let entry = registered.raw_get::<Table>(callee.name.to_ascii_lowercase());
+            entry.map_err(|_| LoadError("ERR the library has not registered this function again".into()))
+        });
+        let callback: mlua::Function = match entry {
+            Ok(entry) => entry.raw_get("callback")?,
+            Err(LoadError(text)) => {
+                reply.error(text);
+                return Ok(());
+            }
+        };
+        let [keys, arguments] = self.environment.tables(&self.lua, self.has_direct_path.then_some(run), inputs)?;
+        let (succeeded, result, line): (bool, Value, Option<usize>) =
+            direct::with_current(run, || self.environment.runner.call((callback, keys, arguments)))?;
+        if succeeded {
+            return self.write_result(run, &result, reply);
+        }
+        reply.error(format!(
+            "{} script: {}, on @user_function:{}.",
+            errors::in_library(&result),
+            callee.name,
+            line.unwrap_or(1)
+        ));
+        Ok(())
+    }
+}
+
+/// Converts an entry of the prelude's table, which has checked and bounded its fields.
+fn describe(entry: &Table) -> mlua::Result<Function> {
+    let (description, flags): (Option<LuaString>, Table) = (entry.raw_get("description")?, entry.raw_get("flags")?);
+    let flags = FLAGS.into_iter().filter(|flag| flags.raw_get(*flag).unwrap_or(false));
+    Ok(Function {
+        name: entry.raw_get("name")?,
+        description: description.map(|text| text.as_bytes().to_vec()),
+        flags: flags.map(String::from).collect(),
+    })
+}

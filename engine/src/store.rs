@@ -100,6 +100,8 @@ impl Store {
         next_generation: Generation,
     ) -> Store {
         let (cuts, settings) = (manifest.segments.iter().enumerate(), manifest.settings);
+        let mut outbox = Outbox::default();
+        outbox.note_message(manifest.last_message);
         Store {
             data,
             write_back: WriteBack::new(MemoryBudget::of_process()),
@@ -111,7 +113,7 @@ impl Store {
             long_nodes: LongNodes::default(),
             large_write: Mutex::default(),
             changes: Arc::default(),
-            outbox: Mutex::default(),
+            outbox: Mutex::new(outbox),
             expired_reads: Mutex::default(),
             settings: AtomicSettings::new(settings),
             shard_states: Mutex::new(Vec::from_iter(Some(settings.shard_state).filter(|it| *it != ShardState::Active))),
@@ -173,6 +175,11 @@ impl Store {
     /// here, except for those up to `skipped`, whose effects may have come from another replica.
     pub fn take_published(&self, executed: Instance, skipped: Instance) -> Published {
         self.outbox.lock().release(executed, skipped)
+    }
+
+    /// Returns an instance after which no command that this state reflects has published a message.
+    pub fn last_message(&self) -> Instance {
+        self.outbox.lock().last_message()
     }
 
     #[cold]
@@ -246,6 +253,7 @@ impl Store {
     /// Records that the state was replaced as of `instance`, so deletions up to that instance have no tombstones.
     pub fn note_state_replaced(&self, instance: Instance) {
         self.tombstone_horizon.fetch_max(instance.get(), Ordering::AcqRel);
+        self.outbox.lock().note_message(instance);
         self.changes.record_all();
     }
 

@@ -19,6 +19,7 @@ use crate::discovery::sentinel::Sentinel;
 use crate::discovery::sentinel::clients::MasterClients;
 use crate::discovery::shards::Shards;
 use crate::discovery::slot_check::SlotCheck;
+use crate::discovery::topology::RedisRole;
 use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
@@ -28,7 +29,6 @@ use crate::proxy::throttle::Throttle;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
 use skink_replication::runtime::Replica;
-use skink_replication::types::address::Endpoint;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -128,9 +128,15 @@ impl ServerContext {
         self.failover.as_ref().is_some_and(|failover| failover.is_cut_off(&self.replica))
     }
 
-    /// Returns the master's address, if Sentinel is enabled and its clients must take this server for a replica.
-    pub(crate) fn followed_master(&self) -> Option<Endpoint> {
-        self.sentinel.as_ref()?.followed_master(&self.replica)
+    /// Returns the role in `HELLO` and `INFO replication`. Only the Redis Cluster protocol has replicas there.
+    pub(crate) fn role(&self) -> RedisRole {
+        self.shards.as_ref().map_or(RedisRole::WRITABLE, |shards| shards.role())
+    }
+
+    /// Returns the role in `ROLE` and in `INFO` without arguments, which Sentinel clients check.
+    pub(crate) fn checked_role(&self) -> RedisRole {
+        let sentinel = self.sentinel.as_ref().filter(|_| self.shards.is_none());
+        sentinel.and_then(|it| it.followed_master(&self.replica)).map_or_else(|| self.role(), RedisRole::Replica)
     }
 
     /// Returns the mode in `HELLO` and `INFO`.

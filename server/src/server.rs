@@ -276,6 +276,7 @@ pub fn start_reporting(
     let history = History::open(replica.engine().directory().history());
     let (version, process) = (env!("CARGO_PKG_VERSION"), std::process::id());
     history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
+    let broker = Broker::attach(&replica, shards.is_some());
     let throttle = Throttle::new(config.replica.workers);
     let context = Arc::new(ServerContext {
         replica: Arc::clone(&replica),
@@ -292,7 +293,7 @@ pub fn start_reporting(
         slot_check: shards.clone().map(SlotCheck::new),
         shards,
         failover: has_failover.then(Arc::default),
-        broker: Broker::attach(&replica),
+        broker,
         tracker: Tracker::new(Arc::clone(replica.engine().store().changes())),
         waiters: Registry::shared(Arc::clone(replica.engine().store().changes())),
         counters: Counters::new(io_threads),

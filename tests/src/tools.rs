@@ -19,6 +19,7 @@ const NODE_LIBRARIES: &[&str] = &[
     "ioredis@6.2.0",
     "redis@6.4.0",
     "bullmq@6.9.0",
+    "bull@4.16.5",
     "rate-limiter-flexible@11.7.1",
     "socket.io@4.8.4",
     "socket.io-client@4.8.4",

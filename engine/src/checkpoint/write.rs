@@ -187,6 +187,7 @@ impl Checkpoints {
             ordering: cut.ordering.clone(),
             images: BTreeSet::new(),
             settings: cut.settings,
+            last_message: self.store.last_message().min(cut.instance),
         };
         let previous = retention.newest_folder();
         let folder = Manifest::folder(&self.data.directory.checkpoints(), cut.instance);

@@ -1,9 +1,10 @@
-//! Patterns over keys: SQL's `LIKE` and the glob of Redis' `MATCH`.
+//! Patterns over keys: SQL's `LIKE`, the glob of Redis' `MATCH`, and hash slots.
 
 mod matcher;
 
 pub use matcher::Matcher;
 
+use crate::key::slot::Slot;
 use bytes::Bytes;
 use matcher::{Element, Set};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ pub enum Pattern {
     Like(Bytes),
     /// `*`, `?`, `[abc]`, `[^a-z]` and `\` as in Redis.
     Glob(Bytes),
+    /// The keys of a hash slot. Its text is empty.
+    Slot(Slot),
 }
 
 impl Pattern {
@@ -23,7 +26,7 @@ impl Pattern {
         self.text().len()
     }
 
-    /// Returns whether the pattern's text is empty. An empty pattern matches only the empty key.
+    /// Returns whether the pattern's text is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -31,6 +34,7 @@ impl Pattern {
     fn text(&self) -> &[u8] {
         match self {
             Pattern::Like(text) | Pattern::Glob(text) => text,
+            Pattern::Slot(_) => &[],
         }
     }
 
@@ -55,6 +59,9 @@ impl Pattern {
 
     /// Compiles the pattern for matching many keys.
     pub fn matcher(&self) -> Matcher {
+        if let Pattern::Slot(slot) = self {
+            return Matcher::of_slot(*slot);
+        }
         let mut at = 0;
         Matcher::new(std::iter::from_fn(|| {
             let (element, next) = self.element(at)?;

@@ -110,6 +110,7 @@ pub(super) fn create(
         ordering: Vec::new(),
         images: BTreeSet::new(),
         settings: Settings::at(options.version),
+        last_message: Instance::ZERO,
     };
     let (format, log_files, writer) =
         make(environment, directory, Stage::BeingMade, options.log_file_len, manifest, |_, _| Ok(()))?;

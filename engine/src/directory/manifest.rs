@@ -94,6 +94,8 @@ pub struct Manifest {
     pub images: BTreeSet<SegmentId>,
     /// The replicated settings after `instance`.
     pub settings: Settings,
+    /// No instance after this one, up to `instance`, has published a message.
+    pub last_message: Instance,
 }
 
 impl Manifest {
@@ -220,6 +222,7 @@ mod tests {
             segments: vec![SegmentCut::default(); usize::from(segments)],
             ordering,
             images: [crate::key::SegmentId(1)].into(),
+            last_message: Instance::ZERO,
             settings: Settings { notifications: "KEA".parse().unwrap(), ..Settings::at(ClusterVersion::NEWEST) },
         }
     }

@@ -10,8 +10,23 @@ use thiserror::Error;
 const MAX_RANGES: usize = 16;
 
 /// A hash slot, from 0 to 16383.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "u16", into = "u16")]
 pub struct Slot(u16);
+
+impl TryFrom<u16> for Slot {
+    type Error = InvalidSlots;
+
+    fn try_from(number: u16) -> Result<Slot, InvalidSlots> {
+        Slot::new(number).ok_or_else(|| InvalidSlots::Range(number.to_string()))
+    }
+}
+
+impl From<Slot> for u16 {
+    fn from(slot: Slot) -> u16 {
+        slot.0
+    }
+}
 
 impl Slot {
     /// The number of slots.

@@ -34,11 +34,25 @@ pub(super) struct Outbox {
     released: Instance,
     /// The last instance with a message that there was no room for, or that is unknown.
     dropped: Instance,
+    /// See [`Store::last_message`](super::Store::last_message).
+    last_message: Instance,
 }
 
 impl Outbox {
+    pub(super) fn last_message(&self) -> Instance {
+        self.last_message
+    }
+
+    /// Records that this instance has published a message, or that it or an earlier one may have.
+    pub(super) fn note_message(&mut self, instance: Instance) {
+        self.last_message = self.last_message.max(instance);
+    }
+
     /// Holds the messages of an executed command. A replica whose state is replaced may execute a command again.
     pub(super) fn record(&mut self, messages: Vec<Message>, revision: Revision) {
+        if messages.iter().any(|message| matches!(message, Message::Publish(_))) {
+            self.note_message(revision.instance());
+        }
         if self.bytes > MemoryBudget::of_process().scale(MAX_HELD_BYTES) + self.largest {
             self.record_gap(revision.instance());
         } else if revision.instance() > self.released {

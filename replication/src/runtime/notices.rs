@@ -21,6 +21,7 @@ pub enum Notice {
 pub(super) struct Notices {
     listener: OnceLock<Box<dyn Fn(Notice) + Send + Sync>>,
     horizon: AtomicU64,
+    released: AtomicU64,
 }
 
 impl Notices {
@@ -45,6 +46,7 @@ impl Notices {
         if published != Published::default() {
             self.send(Notice::Published(published));
         }
+        self.released.store(node.executed().get(), Ordering::Release);
     }
 }
 
@@ -61,6 +63,11 @@ impl Replica {
     /// that were acknowledged here, or anywhere before a completed [read barrier](Replica::when_current) began.
     pub fn horizon(&self) -> Instance {
         self.shared.notices.horizon()
+    }
+
+    /// Returns an instance up to which the listener has been told of every message or gap, if it was set in time.
+    pub fn released(&self) -> Instance {
+        Instance::new(self.shared.notices.released.load(Ordering::Acquire)).unwrap_or_default()
     }
 
     /// Sends bytes to the listener of a peer. They are lost if the peer is unreachable or its link is congested.

@@ -8,12 +8,18 @@
 //!
 //! The replica thread only appends to the inbox, so subscribers and their patterns cannot delay it. Every queue is
 //! bounded, and a subscriber that would miss a message is disconnected instead.
+//!
+//! A shard also keeps a [backlog] of its messages. The servers of other shards [fetch](exchange) from it for their own
+//! subscribers.
 
+pub(crate) mod backlog;
+pub(crate) mod exchange;
 mod horizon;
+pub(crate) mod interest;
 pub(crate) mod registry;
 pub(crate) mod remote;
 pub(crate) mod subscriptions;
-mod survey;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +27,7 @@ pub(crate) use survey::MAX_NOTE_BYTES;
 
 use super::health::{Health, HealthReports};
 use crate::redis::{Shape, SubscriptionKind};
+use backlog::Backlog;
 use bytes::Bytes;
 use horizon::HorizonTracker;
 use parking_lot::Mutex;
@@ -47,6 +54,8 @@ const BUSY_INBOX_BYTES: usize = 1 << 20;
 /// The bytes in the inbox beyond which messages become a gap. Those of one instance do not count, so that no single
 /// request disconnects every subscriber.
 const MAX_INBOX_BYTES: usize = 128 << 20;
+/// The bytes of recent messages that a shard keeps for the others, before they are scaled to the memory budget.
+const MAX_BACKLOG_BYTES: usize = 64 << 20;
 /// How long routing runs before the connections of its thread have a turn.
 const TIME_SLICE: Duration = Duration::from_millis(1);
 
@@ -59,7 +68,8 @@ pub(crate) struct TooManyMessages;
 
 enum Event {
     Message(Instance, Message),
-    Gap(Instance),
+    /// Messages up to the first instance may be missing. None after the second is one of `PUBLISH`.
+    Gap(Instance, Instance),
     /// Dropped once the earlier events are handled.
     Marker(oneshot::Sender<()>),
 }
@@ -68,7 +78,7 @@ impl Event {
     fn size(&self) -> usize {
         match self {
             Event::Message(_, message) => message.size(),
-            Event::Gap(_) | Event::Marker(_) => 0,
+            Event::Gap(..) | Event::Marker(_) => 0,
         }
     }
 }
@@ -91,7 +101,7 @@ impl Inbox {
                 self.events.retain(|event| matches!(event, Event::Marker(_)));
                 self.bytes = 0;
                 self.largest = 0;
-                return self.events.push_front(Event::Gap(instance));
+                return self.events.push_front(Event::Gap(instance, instance));
             }
             let earlier = if self.latest.0 == instance { self.latest.1 } else { 0 };
             self.latest = (instance, earlier + event.size());
@@ -118,25 +128,61 @@ pub(crate) struct Broker {
     is_busy: AtomicBool,
     has_events: Notify,
     surveys: Surveys,
+    /// `None` unless the server speaks the Redis Cluster protocol.
+    backlog: Option<Mutex<Backlog>>,
+    has_backlog_grown: Notify,
+    has_subscribed: Notify,
     pub(crate) horizon: HorizonTracker,
 }
 
 impl Broker {
     /// Creates the broker that listens to `replica`.
-    pub(crate) fn attach(replica: &Replica) -> Arc<Broker> {
+    pub(crate) fn attach(replica: &Replica, keeps_backlog: bool) -> Arc<Broker> {
         let limits = PubSubLimits { total_bytes: MemoryBudget::of_process().scale(LIMITS.total_bytes), ..LIMITS };
         let (registry, surveys) = (Registry::shared(limits), Surveys::new());
-        let (remote, inbox, is_busy, has_events, horizon) = Default::default();
-        let broker = Arc::new(Broker { registry, remote, inbox, is_busy, has_events, surveys, horizon });
-        let listener = Arc::clone(&broker);
+        let (remote, inbox, is_busy, has_events, has_backlog_grown, has_subscribed, horizon) = Default::default();
+        let (store, replayed) = (replica.engine().store(), replica.status().own().map(|own| own.durable));
+        let backlog = keeps_backlog.then(|| {
+            let max_bytes = MemoryBudget::of_process().scale(MAX_BACKLOG_BYTES);
+            Mutex::new(Backlog::new(
+                replica.engine().format().shape.cluster,
+                max_bytes,
+                Instance::ZERO,
+                replayed.unwrap_or_default(),
+            ))
+        });
+        let broker = Arc::new(Broker {
+            registry,
+            remote,
+            inbox,
+            is_busy,
+            has_events,
+            surveys,
+            backlog,
+            has_backlog_grown,
+            has_subscribed,
+            horizon,
+        });
+        let (listener, weak_store) = (Arc::clone(&broker), Arc::downgrade(store));
         replica.listen(move |notice| match notice {
             Notice::Note(peer, bytes) => listener.surveys.receive(peer, bytes),
             Notice::Published(Published { gap, messages }) => {
+                let gap =
+                    gap.map(|gap| Event::Gap(gap, weak_store.upgrade().map_or(gap, |it| gap.min(it.last_message()))));
                 let messages = messages.into_iter().map(|(instance, message)| Event::Message(instance, message));
-                listener.push(gap.map(Event::Gap).into_iter().chain(messages));
+                listener.push(gap.into_iter().chain(messages));
             }
         });
+        // The messages so far have had no listener.
+        broker.change_backlog(|backlog| backlog.lose(store.last_message(), Instant::now()));
         broker
+    }
+
+    fn change_backlog(&self, change: impl FnOnce(&mut Backlog)) {
+        if let Some(backlog) = &self.backlog {
+            change(&mut backlog.lock());
+            self.has_backlog_grown.notify_waiters();
+        }
     }
 
     fn push(&self, events: impl IntoIterator<Item = Event>) {
@@ -236,13 +282,20 @@ impl Broker {
             // Several threads may route. Taking each event under this lock keeps them in order.
             let mut registry = self.registry.lock();
             let Some(event) = self.change_inbox(Inbox::pop) else { return true };
+            match &event {
+                Event::Message(instance, Message::Publish(message)) if !message.is_sharded => {
+                    self.change_backlog(|backlog| backlog.push(*instance, message, Instant::now()));
+                }
+                Event::Gap(_, instance) => self.change_backlog(|backlog| backlog.lose(*instance, Instant::now())),
+                Event::Message(..) | Event::Marker(_) => {}
+            }
             match event {
                 Event::Message(..) if !registry.has_subscribers() => {}
                 Event::Message(instance, Message::Publish(message)) => registry.publish(instance, message),
                 Event::Message(instance, Message::Event(event)) => {
                     event.into_messages().for_each(|message| registry.publish(instance, message));
                 }
-                Event::Gap(instance) => registry.disconnect_before(instance, Loss::Gap),
+                Event::Gap(instance, _) => registry.disconnect_before(instance, Loss::Gap),
                 Event::Marker(marker) => drop(marker),
             }
             if began.elapsed() >= TIME_SLICE {

@@ -4,7 +4,8 @@
 //! reach a key that is not checked. The flags in its row state what any other request needs.
 
 use crate::redis::{
-    CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Request, ScriptRequest, SubscriptionKind, table,
+    AdminRequest, CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Request, ScriptRequest,
+    SubscriptionKind, table,
 };
 use crate::statement::{Search, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
@@ -115,6 +116,11 @@ impl<'a> Needs<'a> {
             }
             ConnectionRequest::Local(LocalRequest::PubSub(PubSubRequest::Subscribe(kind, names))) => {
                 needs.and_channels(*kind, names)
+            }
+            // Only a user with all channels may subscribe to this pattern.
+            ConnectionRequest::Admin(AdminRequest::FetchMessages(_)) => {
+                needs.channels.push((SubscriptionKind::Pattern, b"*"));
+                needs
             }
             _ if spec.flags.has(Flags::REVEALS_ALL) => needs.and_read_all_keys(),
             _ => needs,

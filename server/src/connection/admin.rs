@@ -12,7 +12,7 @@ pub(super) mod settings;
 
 use super::ThreadContext;
 use super::pipeline::Pipeline;
-use super::pipeline::operation::{Effect, Operation, OperationResult, run_blocking, unless_stalled};
+use super::pipeline::operation::{Effect, Operation, OperationResult, read_barrier, run_blocking, unless_stalled};
 use crate::activity::clients::Client;
 use crate::config::backup_dir;
 use crate::config::timeouts::STALL_CHECK_INTERVAL;
@@ -27,6 +27,7 @@ use crate::statement::Literal;
 use skink_engine::engine::{CompactionStatus, MAX_HOLD};
 use skink_engine::error::Fault;
 use skink_replication::batch::{Refusal, WriteError};
+use skink_replication::node::ReadSet;
 use skink_replication::paxos::MembershipChange;
 use skink_replication::runtime::Replica;
 use std::fmt::Display;
@@ -62,9 +63,15 @@ pub(super) fn execute(
         R::ChangeMembers(change) => pipeline.start_with_effect(change_members(replica, change), Effect::Uncertain),
         R::FinalizeUpgrade => pipeline.start_with_effect(finalize_upgrade(replica), Effect::Uncertain),
         R::ChangeShard(step, split) => settings::change_shard(context, step, split, pipeline),
-        R::Wait { replicas, timeout_ms } => wait(replica, pipeline, replicas, timeout_ms),
-        R::WaitDurable => {
-            pipeline.frame(&Frame::Array([1, queries::peers_in_quorum(replica)].map(Frame::Integer).into()))
+        R::Wait { replicas, timeout_ms, counts_local } => wait(server, pipeline, replicas, timeout_ms, counts_local),
+        R::FetchMessages(fetch) => {
+            let server = Arc::clone(server);
+            pipeline.start(Box::pin(async move {
+                OperationResult::Frame(match &server.shards {
+                    Some(shards) => server.broker.answer_fetch(&server.replica, shards.name(), &fetch).await,
+                    None => Frame::error(queries::CLUSTER_DISABLED),
+                })
+            }));
         }
         R::BackgroundSave => {
             if server.save_in_background() {
@@ -97,16 +104,31 @@ fn failure(replica: &Replica, what: &str, error: impl Display) -> Frame {
     Frame::error(format!("{code} {what}: {error}"))
 }
 
-/// Handles `WAIT`. Every acknowledged write is durable on a quorum. Nothing more is tracked, so a request for more
-/// replicas waits for its timeout.
-fn wait(replica: &Replica, pipeline: &mut Pipeline, replicas: i64, timeout_ms: u64) {
-    let others = queries::peers_in_quorum(replica);
-    if replicas <= others || timeout_ms == 0 {
-        return pipeline.reply(|writer| writer.integer(others));
+/// Handles `WAIT` and `WAITAOF`. Every acknowledged write is durable on a quorum, so only a request for more waits.
+fn wait(server: &Arc<ServerContext>, pipeline: &mut Pipeline, replicas: i64, timeout_ms: u64, counts_local: bool) {
+    let reply = move |count| match counts_local {
+        true => Frame::Array([1, count].map(Frame::Integer).into()),
+        false => Frame::Integer(count),
+    };
+    let certain = queries::peers_in_quorum(&server.replica);
+    if replicas <= certain {
+        return pipeline.frame(&reply(certain));
     }
+    let deadline =
+        Instant::now() + Duration::from_millis(if timeout_ms == 0 { MAX_WAIT_MS } else { timeout_ms.min(MAX_WAIT_MS) });
+    let server = Arc::clone(server);
     pipeline.start(Box::pin(async move {
-        tokio::time::sleep(Duration::from_millis(timeout_ms.min(MAX_WAIT_MS))).await;
-        OperationResult::Frame(Frame::Integer(others))
+        let replica = &server.replica;
+        // Without a timeout, a request for replicas that do not exist could never end.
+        let peers = replica.status().replicas.len() - 1;
+        let wanted = (replicas as usize).min(if timeout_ms == 0 { peers } else { usize::MAX });
+        // The answer to a script can reach a follower before its batch does.
+        let barrier = read_barrier(Arc::clone(replica), ReadSet::Keys(Default::default()), false, |_| ());
+        let count = match tokio::time::timeout_at(deadline.into(), barrier).await {
+            Ok(Ok(Ok(()))) => server.broker.await_durable(replica, replica.horizon(), wanted, deadline).await as i64,
+            _ => certain,
+        };
+        OperationResult::Frame(reply(count.max(certain)))
     }));
 }
 

@@ -15,6 +15,7 @@
 //! If polls show that another shard serves slots for which this cluster is active, one of the two has the wrong data.
 //! Neither can tell which, so this cluster refuses those slots (P1).
 
+mod fetcher;
 pub(crate) mod files;
 pub(crate) mod link;
 mod poller;
@@ -23,13 +24,16 @@ mod reply;
 mod report;
 
 use super::failover::cut_off_refusal;
-use super::topology::Topology;
+use super::topology::{RedisRole, Topology};
+use crate::activity::pubsub::Broker;
+use crate::activity::pubsub::backlog::Start;
 use crate::config::{Shard, ShardMap, Sharding};
 use crate::proxy::errors::refusal_text;
 use crate::redis::ClusterQuery;
 use crate::resp::Frame;
 use crate::util::hot_reload::HotReloaded;
 use crate::util::log_limiter::LogLimiter;
+use fetcher::Fetcher;
 use files::ShardFiles;
 use parking_lot::RwLock;
 use poller::{POLL_INTERVAL, PollOutcome, Poller};
@@ -40,7 +44,10 @@ use skink_engine::command::ShardState;
 use skink_engine::key::slot::{Slot, SlotRange, SlotSet};
 use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -65,7 +72,8 @@ pub(crate) enum Redirect {
 pub(crate) struct Problems {
     /// Why the map is not the one in its file, or is out of date.
     pub(crate) map: Option<String>,
-    /// The name of each other shard that clients are sent to or will be, and why polling it fails, if it does.
+    /// The name of each other shard that clients are sent to or will be, and why polling it or fetching its
+    /// messages fails, if it does.
     pub(crate) polls: Vec<(String, Option<String>)>,
 }
 
@@ -74,6 +82,8 @@ pub(crate) struct Problems {
 struct Entries {
     own: Option<Shard>,
     remotes: Vec<Remote>,
+    /// Why fetching a shard's messages fails, by its name.
+    fetch_errors: BTreeMap<String, String>,
 }
 
 /// What this server knows about all shards.
@@ -222,12 +232,15 @@ impl Shards {
 
     /// Returns what is wrong with the map and the polls.
     pub(crate) fn problems(&self) -> Problems {
-        let remotes = self.entries.read().remotes.clone();
+        let entries = self.entries.read();
+        let Entries { remotes, fetch_errors, .. } = &*entries;
         let replaced = remotes.iter().find(|remote| matches!(remote.state(), Some(ShardState::Replaced(_))));
         let outdated = || replaced.map(|it| format!("shard {} has been split: install the new map", it.shard.name));
         let poll = |remote: &Remote| match &remote.contact {
             Contact::Lost(error) => (remote.shard.name.clone(), Some(error.clone())),
-            Contact::Awaited | Contact::Established => (remote.shard.name.clone(), None),
+            Contact::Awaited | Contact::Established => {
+                (remote.shard.name.clone(), fetch_errors.get(&remote.shard.name).cloned())
+            }
         };
         Problems {
             map: self.files.map.as_ref().and_then(HotReloaded::error).or_else(outdated),
@@ -254,16 +267,20 @@ impl Shards {
         }
     }
 
-    /// Follows the map, and polls its other shards. Runs until the event loop ends.
-    pub(crate) async fn watch(self: Arc<Self>) {
+    /// Follows the map, polls its other shards and fetches their messages. Runs until the event loop ends.
+    pub(crate) async fn watch(self: Arc<Self>, broker: Arc<Broker>) {
         let Some(file) = &self.files.map else { return };
+        let mut cursors = HashMap::<String, Rc<Cell<Option<Start>>>>::new();
         loop {
             let map = file.get();
             self.install(&map);
             // Dropping the set ends its tasks, which is before their indexes change.
             let mut pollers = JoinSet::new();
-            for index in 0..self.entries.read().remotes.len() {
+            cursors.retain(|name, _| map.named(name).is_some());
+            for (index, remote) in self.entries.read().remotes.iter().enumerate() {
+                let cursor = Rc::clone(cursors.entry(remote.shard.name.clone()).or_default());
                 pollers.spawn_local(Arc::clone(&self).poll(index));
+                pollers.spawn_local(Arc::clone(&self).fetch_messages(index, Arc::clone(&broker), cursor));
             }
             while Arc::ptr_eq(&file.get(), &map) {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -276,7 +293,7 @@ impl Shards {
         self.update(|entries| {
             let others = map.shards().iter().filter(|shard| !is_own(shard));
             let remotes = others.map(|shard| Remote::new(shard, &entries.remotes)).collect();
-            *entries = Entries { own: map.shards().iter().find(is_own).cloned(), remotes };
+            *entries = Entries { own: map.shards().iter().find(is_own).cloned(), remotes, ..Entries::default() };
         });
     }
 
@@ -284,6 +301,47 @@ impl Shards {
         let mut entries = self.entries.write();
         change(&mut entries);
         self.is_superseded.store(entries.remotes.iter().any(Remote::supersedes), Ordering::Relaxed);
+    }
+
+    /// Passes the messages of the remote with this index to the broker, while that has subscribers.
+    async fn fetch_messages(self: Arc<Self>, index: usize, broker: Arc<Broker>, cursor: Rc<Cell<Option<Start>>>) {
+        let (shard, limiter) = (self.entries.read().remotes[index].shard.name.clone(), LogLimiter::default());
+        let (mut fetcher, mut has_failed) = (Fetcher::new(&self.files.connector, &broker, &shard, &cursor), false);
+        while self.name.as_ref() != Some(&shard) {
+            if has_failed && !broker.needs_fetches() {
+                self.update(|entries| _ = entries.fetch_errors.remove(&shard));
+            }
+            fetcher.await_subscriber().await;
+            let remote = self.entries.read().remotes[index].clone();
+            // The polls find out when it is back, and retry a wrong password only rarely.
+            if remote.contact != Contact::Established {
+                tokio::time::sleep(POLL_INTERVAL / 4).await;
+                continue;
+            }
+            let result = fetcher.fetch(remote.members().into_iter().map(|member| member.address).collect()).await;
+            if std::mem::replace(&mut has_failed, result.is_err()) {
+                self.update(|entries| _ = entries.fetch_errors.remove(&shard));
+            }
+            if let Err(error) = result {
+                let error =
+                    format!("cannot fetch the messages of shard {shard} for this server's subscribers: {error}");
+                if limiter.may_log() {
+                    tracing::warn!("{error}");
+                }
+                self.update(|entries| _ = entries.fetch_errors.insert(shard.clone(), error));
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns this cluster's name in the map, if it has one.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// Returns this server's role for Redis Cluster clients.
+    pub(crate) fn role(&self) -> RedisRole {
+        Topology::of(&self.replica).cluster_role()
     }
 
     /// Keeps the remote with this index up to date.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use skink_engine::command::family::sort::Lookup;
 use skink_engine::command::{Action, Command, KeyspaceCommand, Plan};
 use skink_engine::key::Space;
-use skink_engine::key::slot::{Slot, SlotSet, hash_tag};
+use skink_engine::key::slot::{Slot, hash_tag};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,7 +72,6 @@ impl Slots {
 #[error("{} {}", if *self == Violation::CrossSlot { "CROSSSLOT" } else { "ERR" }, self.reason())]
 pub(crate) enum Violation {
     CrossSlot,
-    Publish,
     OtherDatabase,
     SortBy,
     SortGet,
@@ -83,7 +82,6 @@ impl Violation {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::CrossSlot => "Keys in request don't hash to the same slot",
-            Self::Publish => "PUBLISH would not reach the subscribers of other shards; use SPUBLISH and SSUBSCRIBE",
             Self::OtherDatabase => "DB index is out of range",
             Self::SortBy => {
                 "BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
@@ -156,7 +154,7 @@ impl Reach {
     fn besides_keys(command: &Command) -> Reach {
         let of_part = |part: &Command| match &part.action {
             Action::Publish(message) if message.is_sharded => Slots::of([&message.channel]).into(),
-            Action::Publish(_) => Reach::violating(Violation::Publish),
+            Action::Publish(_) => Reach::default(),
             Action::Sort(sort) if leaves_slot(&sort.by, &sort.key) => Reach::violating(Violation::SortBy),
             Action::Sort(sort) if sort.get.iter().any(|get| leaves_slot(get, &sort.key)) => {
                 Reach::violating(Violation::SortGet)
@@ -203,14 +201,13 @@ struct Tolerated {
 pub(crate) struct SlotCheck {
     shards: Arc<Shards>,
     cross_slot: Tolerated,
-    publish: Tolerated,
     other_database: Tolerated,
 }
 
 impl SlotCheck {
     pub(crate) fn new(shards: Arc<Shards>) -> SlotCheck {
-        let (cross_slot, publish, other_database) = Default::default();
-        SlotCheck { shards, cross_slot, publish, other_database }
+        let (cross_slot, other_database) = Default::default();
+        SlotCheck { shards, cross_slot, other_database }
     }
 
     pub(crate) fn is_shard(&self) -> bool {
@@ -227,7 +224,6 @@ impl SlotCheck {
         }
         match (crossing.or(violation), self.shards.own_slots()) {
             (None, _) => Verdict::Accept,
-            (Some(Violation::Publish), Some(own)) if *own == SlotSet::ALL => Verdict::Accept,
             (Some(violation), Some(_)) => Verdict::Refuse(violation),
             (Some(violation), None) => Verdict::Tolerate(violation),
         }
@@ -239,7 +235,6 @@ impl SlotCheck {
             Violation::CrossSlot | Violation::SortBy | Violation::SortGet => {
                 (&self.cross_slot, "its keys are in several slots; give them one hash tag")
             }
-            Violation::Publish => (&self.publish, "PUBLISH does not reach other shards; use SPUBLISH"),
             Violation::OtherDatabase => (&self.other_database, "a shard has only database 0"),
         };
         let count = tolerated.count.fetch_add(1, Ordering::Relaxed) + 1;
@@ -250,11 +245,7 @@ impl SlotCheck {
 
     /// Returns the fields of `INFO` that count the tolerated requests. A shard has none.
     pub(crate) fn info(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let fields = [
-            ("would_refuse_cross_slot", &self.cross_slot),
-            ("would_refuse_publish", &self.publish),
-            ("would_refuse_database", &self.other_database),
-        ];
+        let fields = [("would_refuse_cross_slot", &self.cross_slot), ("would_refuse_database", &self.other_database)];
         let fields = fields.into_iter().filter(|_| !self.is_shard());
         fields.map(|(name, tolerated)| (name, tolerated.count.load(Ordering::Relaxed).to_string()))
     }

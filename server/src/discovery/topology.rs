@@ -6,6 +6,26 @@ use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
 use skink_replication::types::alarm::Alarm;
 
+/// The role that a server reports in Redis's terms.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RedisRole {
+    /// With the client addresses of the replicas that it lists.
+    Master(Vec<Endpoint>),
+    /// It follows the master at this address.
+    Replica(Endpoint),
+    /// It knows no master. This is the most likely one.
+    Disconnected(Endpoint),
+}
+
+impl RedisRole {
+    /// The role of every server outside the Redis Cluster protocol, where clients look for one that accepts writes.
+    pub(crate) const WRITABLE: RedisRole = RedisRole::Master(Vec::new());
+
+    pub(crate) fn is_master(&self) -> bool {
+        matches!(self, RedisRole::Master(_))
+    }
+}
+
 /// The cluster as this replica sees it at one moment.
 pub(crate) struct Topology {
     status: ClusterStatus,
@@ -73,6 +93,16 @@ impl Topology {
         }));
         serving.sort_by_key(|(_, address)| Some(*address) != master);
         serving
+    }
+
+    /// Returns this replica's role for Redis Cluster clients, which agrees with [`Topology::serving`].
+    pub(crate) fn cluster_role(&self) -> RedisRole {
+        let mut serving = self.serving().into_iter().map(|(_, address)| address.clone());
+        match (serving.next(), self.alternative()) {
+            (Some(master), _) if self.is_own(&master) => RedisRole::Master(serving.collect()),
+            (Some(master), _) => RedisRole::Replica(master),
+            (None, other) => other.or(self.own_address()).cloned().map_or(RedisRole::WRITABLE, RedisRole::Disconnected),
+        }
     }
 
     /// Returns the client address of the other member that is most likely to serve. For a replica that is cut off, that

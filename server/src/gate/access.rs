@@ -38,6 +38,8 @@ pub(crate) enum Origin {
         access: Access,
         /// The slots that its call has declared or touched.
         slots: Slots,
+        /// Whether its commands may use other slots of this shard too.
+        may_cross_slots: bool,
     },
 }
 
@@ -130,13 +132,20 @@ impl Caller<'_> {
     #[inline]
     pub(super) fn check_slots(&self, arrival: &mut Arrival) -> Result<Placement, Rejection> {
         match (&self.server.slot_check, self.origin) {
-            (None, _) => Ok(Placement::default()),
+            (None, _) => {
+                if arrival.spec.flags.has(Flags::NEEDS_CLUSTER) {
+                    arrival.request = Err(redis::invalid("This instance has cluster support disabled"));
+                }
+                Ok(Placement::default())
+            }
             (Some(check), Origin::Connection { transaction, reads_stale, .. }) => {
                 let placement = place_request(check, arrival, transaction)?;
                 placement.slots.first().map_or(Ok(()), |slot| self.check_failover(arrival.spec, slot, reads_stale))?;
                 Ok(placement)
             }
-            (Some(check), Origin::Script { slots, .. }) => place_in_script(check, arrival, slots),
+            (Some(check), Origin::Script { slots, may_cross_slots, .. }) => {
+                place_in_script(check, arrival, slots, may_cross_slots)
+            }
         }
     }
 
@@ -212,17 +221,33 @@ fn place_request(check: &SlotCheck, arrival: &mut Arrival, transaction: Option<S
 
 /// Judges a command of a script, whose call has the slots `before`.
 #[inline(never)]
-fn place_in_script(check: &SlotCheck, arrival: &Arrival, before: Slots) -> Result<Placement, Rejection> {
+fn place_in_script(
+    check: &SlotCheck,
+    arrival: &Arrival,
+    before: Slots,
+    may_cross_slots: bool,
+) -> Result<Placement, Rejection> {
     let Ok(request) = &arrival.request else { return Ok(Placement { slots: before, tolerated: None }) };
     let reach = Reach::of_request(arrival.spec, request);
+    let name_in = |slot| {
+        let needs = Needs::of_request(arrival.spec, request);
+        let key = needs.named_keys().find(|key| Slot::of(key) == slot);
+        key.map_or("a channel".into(), |key| format!("the key '{}'", redis::quote(key)))
+    };
+    if may_cross_slots && check.is_shard() && before != Slots::None {
+        return match (judge(check, reach), reach.slots) {
+            // A client would follow `MOVED`, and then be sent back for the earlier keys.
+            (Err(Rejection::Redirect(Redirect::Moved(..))), Slots::One(slot)) => {
+                Err(Rejection::ScriptLeavesShard { slot, name: name_in(slot) })
+            }
+            (result, _) => result.map(|placement| Placement { slots: before, ..placement }),
+        };
+    }
     let slots = before.and(reach.slots);
     // The slots that the call already had have been judged.
     match (judge(check, reach.in_slots(if slots == before { Slots::None } else { slots })), slots) {
         (Err(Rejection::Violation(_)), Slots::Several(own, other)) => {
-            let needs = Needs::of_request(arrival.spec, request);
-            let key = needs.named_keys().find(|key| Slot::of(key) == other);
-            let name = key.map_or("a channel".into(), |key| format!("the key '{}'", redis::quote(key)));
-            Err(Rejection::ScriptLeavesSlot { own, other, name })
+            Err(Rejection::ScriptLeavesSlot { own, other, name: name_in(other) })
         }
         (result, _) => result.map(|placement| Placement { slots, ..placement }),
     }

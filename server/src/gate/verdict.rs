@@ -88,6 +88,12 @@ pub(crate) enum Rejection {
          keys the same hash tag"
     )]
     ScriptLeavesSlot { own: Slot, other: Slot, name: String },
+    /// A script that may use several slots has reached one of another shard.
+    #[error(
+        "ERR Script attempted to access a non local key in a cluster node: {name} is in slot {slot}, so the script had \
+         no effect; give all of its keys the same hash tag"
+    )]
+    ScriptLeavesShard { slot: Slot, name: String },
     /// Another shard serves it.
     #[error("{0}")]
     Redirect(Redirect),

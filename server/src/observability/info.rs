@@ -8,7 +8,7 @@ mod restorable;
 pub(crate) mod sentinel;
 pub(super) mod slow;
 
-pub(crate) use replication::{REDIS_ROLE, role};
+pub(crate) use replication::role;
 
 use crate::config::UserFile;
 use crate::config::timeouts::UNREADY_AFTER_STALL;
@@ -299,12 +299,11 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
     let is_wanted = |name: &str| has_all || has(name) || has_default && name != "Commandstats";
     let mut text = String::new();
     for (name, mut fields) in sections(server).into_iter().filter(|(name, _)| is_wanted(name)) {
-        if name == "Replication"
-            && wanted.is_empty()
-            && let Some(master) = server.followed_master()
-        {
-            fields.retain(|(field, _)| *field != "role");
-            fields.splice(..0, replication::follower_role(master));
+        let role =
+            (name == "Replication").then(|| if wanted.is_empty() { server.checked_role() } else { server.role() });
+        if let Some(role) = &role {
+            fields.retain(|(field, _)| !["role", "connected_slaves"].contains(field));
+            fields.splice(..0, replication::role_fields(role));
         }
         let separator = if text.is_empty() { "" } else { "\r\n" };
         let _ = write!(text, "{separator}# {name}\r\n");
@@ -317,7 +316,7 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
             "Errorstats" => requests::errors(&server.counters.since_reset()),
             _ => Vec::new(),
         };
-        for line in lines {
+        for line in role.iter().flat_map(replication::listed_replicas).chain(lines) {
             let _ = write!(text, "{line}\r\n");
         }
     }

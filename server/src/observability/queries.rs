@@ -35,11 +35,11 @@ pub(crate) fn answer(server: &ServerContext, query: ServerQuery, local_ip: Optio
             Some(Err(fault)) => Frame::error(format!("ERR {fault}")),
         },
         ServerQuery::LastSave => Frame::Integer(info::last_save(server) as i64),
-        ServerQuery::Role => info::role(server.followed_master()),
+        ServerQuery::Role => info::role(&server.checked_role()),
     }
 }
 
-/// Returns the reply to `WAIT`: the number of other replicas that are certain to have an acknowledged write.
+/// Returns the number of other replicas that are certain to have an acknowledged write.
 pub(crate) fn peers_in_quorum(replica: &Replica) -> i64 {
     (replica.status().replicas.len() / 2) as i64
 }

@@ -216,15 +216,18 @@ pub enum AdminRequest {
     ChangeShard(SplitStep, SplitId),
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.
     BackgroundSave,
-    /// `WAIT`: wait for earlier writes to be replicated; answer with the number of other replicas known to have them.
+    /// `WAIT` or `WAITAOF`: wait for earlier writes to be replicated; answer with the number of other replicas known to
+    /// have them.
     Wait {
         /// The number of replicas to wait for.
         replicas: i64,
         /// The timeout in milliseconds; 0 means no limit.
         timeout_ms: u64,
+        /// Whether the reply is an array that starts with 1, for the local disk.
+        counts_local: bool,
     },
-    /// `WAITAOF`: answer with 1, for the local disk, and the number of other replicas known to have earlier writes.
-    WaitDurable,
+    /// `CLUSTER MESSAGES`, with the encoded fetch of another shard's server.
+    FetchMessages(Bytes),
     /// `SLOWLOG RESET`.
     SlowLogReset,
 }

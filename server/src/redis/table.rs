@@ -136,6 +136,8 @@ impl Flags {
     pub const PIECEWISE: Flags = Flags(1 << 15);
     /// The Sentinel port has the command too.
     pub const SENTINEL: Flags = Flags(1 << 16);
+    /// The command is on keys, and fails without the Redis Cluster protocol.
+    pub const NEEDS_CLUSTER: Flags = Flags(1 << 17);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Flags) -> Flags {

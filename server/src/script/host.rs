@@ -142,6 +142,7 @@ pub(super) struct ScriptHost<'a, 'e> {
     /// `SELECT` lasts until the end of the script.
     pub(super) database: Space,
     pub(super) access: Access,
+    pub(super) may_cross_slots: bool,
 }
 
 impl ScriptHost<'_, '_> {
@@ -149,7 +150,11 @@ impl ScriptHost<'_, '_> {
         Caller {
             server,
             user: self.execution.user,
-            origin: Origin::Script { access: self.access, slots: self.execution.slots },
+            origin: Origin::Script {
+                access: self.access,
+                slots: self.execution.slots,
+                may_cross_slots: self.may_cross_slots,
+            },
         }
     }
 
@@ -192,7 +197,7 @@ impl ScriptHost<'_, '_> {
                 queries::answer(&*self.execution.environment.server()?, query, None)
             }
             ConnectionRequest::Local(LocalRequest::PubSub(PubSubRequest::Ask(question))) => self.survey(question)?,
-            ConnectionRequest::Admin(AdminRequest::Wait { .. }) => {
+            ConnectionRequest::Admin(AdminRequest::Wait { counts_local: false, .. }) => {
                 Frame::Integer(queries::peers_in_quorum(&self.execution.environment.server()?.replica))
             }
             ConnectionRequest::Admin(AdminRequest::SlowLogReset) => {

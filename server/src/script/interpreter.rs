@@ -247,7 +247,12 @@ impl<'a> CallRun<'a> {
                     self.current_script.set(Some(script.sha));
                     self.vm.set_memory_limit(self.execution.draft.memory());
                     let access = if script.is_read_only { Access::Read } else { *access };
-                    let mut host = ScriptHost { execution: &mut self.execution, database, access };
+                    let mut host = ScriptHost {
+                        execution: &mut self.execution,
+                        database,
+                        access,
+                        may_cross_slots: script.may_cross_slots,
+                    };
                     let mut writer = ReplyWriter::new(&mut self.reply, self.version);
                     let source = match (name, &script.callee) {
                         (ScriptName::Source(source), _) => source,

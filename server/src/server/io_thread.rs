@@ -71,7 +71,7 @@ pub fn run(
                 }
             });
             if let Some(shards) = server.shards.clone() {
-                tokio::task::spawn_local(shards.watch());
+                tokio::task::spawn_local(shards.watch(Arc::clone(&server.broker)));
             }
             // A standalone server is always the master.
             if let Some(failover) = server.failover.clone().filter(|_| server.replica.is_clustered()) {

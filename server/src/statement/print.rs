@@ -180,7 +180,7 @@ fn conditions(query: &RangeQuery) -> Option<String> {
     match &query.pattern {
         None => {}
         Some(Pattern::Like(pattern)) => conditions.push(format!("KEY LIKE {}", Literal(pattern))),
-        Some(Pattern::Glob(_)) => return None,
+        Some(Pattern::Glob(_) | Pattern::Slot(_)) => return None,
     }
     match (&query.range.start, &query.range.end) {
         (Bound::Included(start), Bound::Included(end)) if start == end => {

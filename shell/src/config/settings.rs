@@ -72,7 +72,7 @@ pub struct Settings {
     /// File that gives the slots and servers of all shards; reloaded when it changes
     #[arg(long, value_name = "FILE")]
     pub shard_map: Option<PathBuf>,
-    /// User as whom this server polls the other shards; it needs only CLUSTER MYSHARD [default: default]
+    /// User as whom this server polls the other shards; it needs `&* +cluster|myshard +cluster|messages` [default: default]
     #[arg(long, value_name = "NAME")]
     pub shard_user: Option<String>,
     /// File whose first line is the password for polling the other shards

@@ -8,6 +8,7 @@
 //! ones. The bit-parallel NFA takes 1/64 of that worst case for any pattern, but has to build a table first.
 
 use crate::command::sizes::MAX_CHANNEL_LEN;
+use crate::key::slot::Slot;
 use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 
@@ -65,6 +66,8 @@ pub struct Matcher {
     /// Whether a wildcard (`*` or `%`) precedes each element. The extra last entry is for a trailing wildcard.
     runs: Vec<bool>,
     ways: OnceLock<Nfa>,
+    /// If set, only this decides.
+    slot: Option<Slot>,
 }
 
 impl Matcher {
@@ -75,7 +78,7 @@ impl Matcher {
             match part {
                 None => runs[elements.len()] = true,
                 Some(_) if elements.len() == MAX_CHANNEL_LEN => {
-                    return Matcher { elements: None, runs: Vec::new(), ways: OnceLock::new() };
+                    return Matcher { elements: None, runs: Vec::new(), ways: OnceLock::new(), slot: None };
                 }
                 Some(element) => {
                     elements.push(element);
@@ -83,7 +86,11 @@ impl Matcher {
                 }
             }
         }
-        Matcher { elements: Some(elements), runs, ways: OnceLock::new() }
+        Matcher { elements: Some(elements), runs, ways: OnceLock::new(), slot: None }
+    }
+
+    pub(super) fn of_slot(slot: Slot) -> Matcher {
+        Matcher { slot: Some(slot), ..Matcher::new(std::iter::empty()) }
     }
 
     /// Returns whether the key matches.
@@ -94,6 +101,9 @@ impl Matcher {
     /// Returns whether the key matches, and the units of [work](crate::command::MAX_WORK) that this has taken. Only the
     /// NFA of a very long pattern counts. It takes up to 17 million units for one key.
     pub fn examine(&self, key: &[u8]) -> (bool, u64) {
+        if let Some(slot) = self.slot {
+            return (Slot::of(key) == slot, 0);
+        }
         let Some(elements) = self.elements.as_ref().filter(|elements| elements.len() <= key.len()) else {
             return (false, 0);
         };

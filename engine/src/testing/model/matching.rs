@@ -19,6 +19,7 @@ pub fn matches(pattern: &Pattern, key: &[u8]) -> bool {
     let elements = match pattern {
         Pattern::Like(text) => like(text),
         Pattern::Glob(text) => glob(text),
+        Pattern::Slot(slot) => return crate::key::slot::Slot::of(key) == *slot,
     };
     // `matching[len]` is whether the first `len` bytes match the elements so far. Initially only the empty prefix does.
     let mut matching: Vec<bool> = (0..=key.len()).map(|len| len == 0).collect();

@@ -1,8 +1,10 @@
 //! Who subscribes to what on one port, and the messages that each subscriber has yet to take. There is no IO here.
 //!
 //! A subscription gets the messages of the instances after the one at which it began. A subscriber that cannot have
-//! one of them is lost: it gets no more, and its connection must close.
+//! one of them is lost: it gets no more, and its connection must close. Another shard's messages have no instance here, so
+//! their time decides instead.
 
+use super::interest::Interest;
 use crate::redis::{RequestError, SubscriptionKind as Kind, invalid};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,6 +13,7 @@ use skink_engine::position::Instance;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Instant;
 use thiserror::Error;
 
 /// The bytes charged for a subscription, besides its name.
@@ -45,6 +48,8 @@ pub(crate) enum Loss {
     Slow,
     #[error("this replica skipped messages to catch up")]
     Gap,
+    #[error("messages of another shard are no longer available")]
+    ShardGap,
     #[error("this replica cannot follow the cluster")]
     CutOff,
     #[error("its user may no longer access one of its channels")]
@@ -57,12 +62,19 @@ pub(crate) struct MatchedMessage<M = Publish> {
     pub(super) message: M,
 }
 
+/// When a subscription began.
+#[derive(Clone, Copy)]
+struct Since {
+    instance: Instance,
+    time: Instant,
+}
+
 /// A name that has subscribers.
 struct Topic {
     /// Present for a pattern.
     matcher: Option<Box<Matcher>>,
-    /// The instance at which each connection subscribed.
-    subscribers: BTreeMap<u64, Instance>,
+    /// By connection ID.
+    subscribers: BTreeMap<u64, Since>,
 }
 
 #[derive(Default)]
@@ -125,6 +137,7 @@ pub(crate) struct Registry {
     /// The sum of [`pattern_units`] over all topics.
     pattern_units: usize,
     message_bytes: usize,
+    pub(super) interest: Interest,
 }
 
 pub(super) fn kind_of(message: &Publish) -> Kind {
@@ -159,6 +172,7 @@ impl Registry {
             subscription_bytes: 0,
             pattern_units: 0,
             message_bytes: 0,
+            interest: Interest::default(),
         }))
     }
 
@@ -181,6 +195,7 @@ impl Registry {
         self.subscription_bytes += bytes;
         self.subscribers.entry(id).or_insert_with(|| Subscriber { since, ..Subscriber::default() }).subscriptions =
             count;
+        let since = Since { instance: since, time: Instant::now() };
         for name in new {
             let topic = topics.entry(name.clone()).or_insert_with(|| Topic {
                 matcher: (kind == Kind::Pattern).then(|| Box::new(Pattern::Glob(name.clone()).matcher())),
@@ -188,6 +203,7 @@ impl Registry {
             });
             if topic.subscribers.is_empty() {
                 self.pattern_units += pattern_units(kind, name);
+                self.interest.add(kind, name);
             }
             topic.subscribers.insert(id, since);
         }
@@ -206,6 +222,7 @@ impl Registry {
                 self.subscription_bytes -= charge(kind, &name, topic.subscribers.is_empty());
                 if topic.subscribers.is_empty() {
                     self.pattern_units -= pattern_units(kind, &name);
+                    self.interest.remove(kind, &name);
                     topics.remove(&name);
                 }
             }
@@ -222,6 +239,15 @@ impl Registry {
 
     /// Queues a message once for each matching subscription that began before `instance`.
     pub(crate) fn publish(&mut self, instance: Instance, message: Publish) {
+        self.queue(message, |since| since.instance < instance);
+    }
+
+    /// Like [`Registry::publish`], for a message that another shard has published at `time` or earlier.
+    pub(super) fn publish_fetched(&mut self, time: Instant, message: Publish) {
+        self.queue(message, |since| since.time <= time);
+    }
+
+    fn queue(&mut self, message: Publish, has_begun: impl Fn(&Since) -> bool) {
         let Registry { limits, topics, subscribers, message_bytes: total, .. } = self;
         while *total > limits.total_bytes
             && let Some(slowest) = subscribers.values_mut().max_by_key(|it| it.bytes)
@@ -230,7 +256,7 @@ impl Registry {
         }
         let message = Arc::new(message);
         for (pattern, topic) in matching(topics, &message) {
-            for (id, _) in topic.subscribers.iter().filter(|(_, since)| **since < instance) {
+            for (id, _) in topic.subscribers.iter().filter(|(_, since)| has_begun(since)) {
                 match subscribers.get_mut(id).filter(|it| it.loss.is_none()) {
                     Some(it) if it.weight > limits.queue_bytes => it.lose(Loss::Slow, total),
                     Some(it) => {
@@ -249,6 +275,26 @@ impl Registry {
     pub(super) fn disconnect_before(&mut self, instance: Instance, loss: Loss) {
         let affected = self.subscribers.values_mut().filter(|it| it.since < instance);
         affected.for_each(|it| it.lose(loss, &mut self.message_bytes));
+    }
+
+    /// Returns the subscriptions that other shards' messages can match.
+    fn unsharded(topics: &Topics) -> impl Iterator<Item = (&u64, &Since)> {
+        [Kind::Channel, Kind::Pattern]
+            .into_iter()
+            .flat_map(|kind| topics[kind as usize].values())
+            .flat_map(|it| &it.subscribers)
+    }
+
+    /// Returns when the oldest subscription to a channel or pattern began.
+    pub(super) fn first_subscription(&self) -> Option<Instant> {
+        Registry::unsharded(&self.topics).map(|(_, since)| since.time).min()
+    }
+
+    /// Disconnects those that had subscribed to a channel or pattern by `time`.
+    pub(super) fn disconnect_for_shard_gap(&mut self, time: Instant) {
+        for (id, _) in Registry::unsharded(&self.topics).filter(|(_, since)| since.time <= time) {
+            self.subscribers.get_mut(id).into_iter().for_each(|it| it.lose(Loss::ShardGap, &mut self.message_bytes));
+        }
     }
 
     pub(super) fn wake_all(&mut self) {
@@ -296,5 +342,6 @@ impl Registry {
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.subscription_bytes + self.pattern_units + self.message_bytes + self.subscribers.len() == 0
+            && self.interest.is_empty()
     }
 }

@@ -1,5 +1,5 @@
 //! `PUBSUB`: asks every reachable replica about its subscriptions, and adds up the answers. The inquiries about
-//! the master's clients take the same route, as opaque bytes.
+//! the master's clients take the same route, as opaque bytes, and so does the question of `WAIT`.
 //!
 //! A note between replicas is the postcard encoding of [`Note`], so changing that type needs a new wire version.
 
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::{MAX_WORK, Pattern};
+use skink_engine::position::Instance;
 use skink_replication::cluster::status::{ClusterStatus, Condition};
 use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::{Replica, RequestClock};
@@ -44,6 +45,9 @@ pub(super) enum Note {
     Answer(u64, Answer),
     Inquiry(u64, Bytes),
     Findings(u64, Bytes),
+    AskDurable(u64),
+    /// The last instance that is durable in the sender's WAL.
+    Durable(u64, Instance),
 }
 
 impl Note {
@@ -99,6 +103,18 @@ impl Surveys {
             .filter(|peer| *peer != status.own && is_awaited(*peer))
             .map(ask)
             .collect()
+    }
+}
+
+/// Returns the reply to a question, given the names that have subscribers.
+pub(crate) fn reply(question: Question, counts: &BTreeMap<Bytes, u32>) -> Frame {
+    match question {
+        Question::Names(..) => Frame::Array(counts.keys().cloned().map(Frame::Bulk).collect()),
+        Question::PatternCount => Frame::Integer(counts.len() as i64),
+        Question::Subscribers(_, names) => {
+            let count = |name| Frame::Integer(counts.get(name).map_or(0, |count| (*count).into()));
+            Frame::Array(names.iter().flat_map(|name| [Frame::Bulk(name.clone()), count(name)]).collect())
+        }
     }
 }
 
@@ -178,13 +194,38 @@ impl Broker {
                 total.entry(name).and_modify(|sum| *sum = sum.saturating_add(count)).or_insert(count);
             }
         }
-        match question {
-            Question::Names(..) => Frame::Array(total.into_keys().map(Frame::Bulk).collect()),
-            Question::PatternCount => Frame::Integer(total.len() as i64),
-            Question::Subscribers(_, names) => {
-                let pair = |name: &Bytes| [Frame::Bulk(name.clone()), Frame::Integer(total[name].into())];
-                Frame::Array(names.iter().flat_map(pair).collect())
+        reply(question, &total)
+    }
+
+    /// Returns the number of other members that have an instance in their WALs, once it is `wanted`, or at the
+    /// deadline. Their statuses tell that too, but later.
+    pub(crate) async fn await_durable(
+        &self,
+        replica: &Replica,
+        instance: Instance,
+        wanted: usize,
+        deadline: Instant,
+    ) -> usize {
+        let (mut done, mut asked, mut pause) = (BTreeSet::new(), BTreeMap::new(), Duration::from_millis(1));
+        loop {
+            asked.retain(|peer, answer: &mut oneshot::Receiver<Note>| match answer.try_recv() {
+                Ok(note) => {
+                    done.extend(matches!(note, Note::Durable(_, durable) if durable >= instance).then_some(*peer));
+                    false
+                }
+                Err(error) => error == oneshot::error::TryRecvError::Empty,
+            });
+            let status = replica.status();
+            let peers = || status.replicas.iter().filter(|member| member.replica != status.own);
+            done.extend(peers().filter(|peer| peer.durable >= instance).map(|peer| peer.replica));
+            if done.len() >= wanted || Instant::now() >= deadline {
+                return done.len();
             }
+            let is_awaited = |peer| !done.contains(&peer) && !asked.contains_key(&peer);
+            let answers = self.surveys.send(replica, Note::AskDurable, is_awaited);
+            asked.extend(answers);
+            tokio::time::sleep(pause.min(deadline.saturating_duration_since(Instant::now()))).await;
+            pause = (pause + pause / 4).min(10 * CHECK_INTERVAL);
         }
     }
 
@@ -235,7 +276,11 @@ impl Broker {
                 replica.send_note(peer, Note::Answer(id, self.answer(&question).await).encode());
             }
             Ok(Note::Inquiry(id, inquiry)) => replica.send_note(peer, Note::Findings(id, answer(&inquiry)).encode()),
-            Ok(note @ (Note::Answer(id, _) | Note::Findings(id, _))) => {
+            Ok(Note::AskDurable(id)) => {
+                let durable = replica.status().own().map(|own| own.durable).unwrap_or_default();
+                replica.send_note(peer, Note::Durable(id, durable).encode());
+            }
+            Ok(note @ (Note::Answer(id, _) | Note::Findings(id, _) | Note::Durable(id, _))) => {
                 if let Some(sender) = self.surveys.waiting.lock().remove(&(peer, id)) {
                     drop(sender.send(note));
                 }

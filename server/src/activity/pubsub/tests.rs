@@ -134,7 +134,7 @@ fn full_inbox_becomes_a_gap() {
     [1, 1, 1, 1, 1, 2].into_iter().for_each(|number| push(&mut inbox, number));
     assert_eq!(std::iter::from_fn(|| inbox.pop()).count(), 6, "one instance causes no gap");
     (3..=6).for_each(|number| push(&mut inbox, number));
-    assert!(matches!((inbox.pop(), inbox.pop(), inbox.bytes), (Some(Event::Gap(last)), None, 0) if last == at(6)));
+    assert!(matches!((inbox.pop(), inbox.pop(), inbox.bytes), (Some(Event::Gap(last, _)), None, 0) if last == at(6)));
 }
 
 #[test]

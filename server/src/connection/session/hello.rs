@@ -4,7 +4,6 @@ use super::auth::Auth;
 use crate::connection::pipeline::input::Input;
 use crate::context::ServerContext;
 use crate::net::Port;
-use crate::observability::info;
 use crate::redis::{Hello, REDIS_VERSION};
 use crate::resp::{Frame, ProtocolVersion};
 
@@ -30,7 +29,10 @@ pub(crate) fn reply(server: &ServerContext, port: Port, version: ProtocolVersion
         ("id", Frame::Integer(id as i64)),
     ];
     match port {
-        Port::Data => fields.extend([("mode", Frame::bulk(server.mode())), ("role", Frame::bulk(info::REDIS_ROLE))]),
+        Port::Data => {
+            let role = if server.role().is_master() { "master" } else { "replica" };
+            fields.extend([("mode", Frame::bulk(server.mode())), ("role", Frame::bulk(role))]);
+        }
         Port::Sentinel => fields.push(("mode", Frame::bulk("sentinel"))),
     }
     fields.push(("modules", Frame::Array(Vec::new())));

@@ -68,7 +68,10 @@ impl Local<'_> {
             R::Query(query) => queries::answer(self.server, query, self.local_ip),
             R::Acl(request) => acl::reply(self.server, self.auth.user().expect("ACL requires a login"), request),
             R::PubSub(request) => {
-                self.prepared.expect("the request is prepared").answer(request, self.subscriptions, self.auth)
+                let reply =
+                    self.prepared.expect("the request is prepared").answer(request, self.subscriptions, self.auth);
+                self.server.broker.note_subscription();
+                reply
             }
             R::Auth(credentials) => match self.auth.verify(&credentials) {
                 Ok(user) => {

@@ -7,6 +7,7 @@
 use super::auth::Auth;
 use crate::activity::pubsub::registry::Loss;
 use crate::activity::pubsub::subscriptions::Subscriptions;
+use crate::activity::pubsub::survey;
 use crate::auth::needs::Needs;
 use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
@@ -19,7 +20,7 @@ use crate::resp::Frame;
 use skink_engine::position::Instance;
 use skink_replication::batch::Refusal;
 use skink_replication::node::ReadSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
@@ -77,7 +78,11 @@ impl Preparation {
         Box::pin(async move {
             let mut replies = VecDeque::new();
             for question in self.questions.into_iter().take(MAX_QUESTIONS) {
-                replies.push_back(server.broker.survey(&server.replica, &request_clock, question).await);
+                // Redis Cluster clients add up the answers of all servers, so only the primary gives its shard's.
+                replies.push_back(match server.role().is_master() {
+                    true => server.broker.survey(&server.replica, &request_clock, question).await,
+                    false => survey::reply(question, &BTreeMap::new()),
+                });
             }
             let confirmed = if self.adds { confirm_horizon(&server).await } else { Ok(()) };
             // Messages that this replica has released still belong to the subscriptions that end.

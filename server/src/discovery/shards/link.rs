@@ -1,13 +1,16 @@
-//! The connection on which this server polls another shard, as one of its clients.
+//! A connection to another shard, on which this server is one of its clients.
 
+use crate::activity::pubsub::exchange::FETCH_WAIT;
 use crate::config::ShardAccess;
 use crate::net::tls::CertificateError;
 use crate::net::trust::{self, Trusted};
 use crate::redis::quote;
-use crate::resp::{ProtocolVersion, ReplyWriter};
+use crate::resp::{ProtocolVersion, ReplyWriter, parse_integer};
 use crate::util::hot_reload::{FileContents, HotReloaded};
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
+use skink_engine::command::HIGHEST_MAX_VALUE_LEN;
+use skink_engine::env::memory::{self, Purpose};
 use skink_replication::types::address::Endpoint;
 use std::io;
 use std::path::PathBuf;
@@ -25,8 +28,12 @@ use tokio_rustls::rustls::{self, ClientConfig};
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time for each later report, after which the next member is asked.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum length of a reply, in bytes. Fifteen members with the longest host names take 5 KiB.
-const MAX_REPLY_LEN: u64 = 16 << 10;
+/// Time for a page of messages to begin.
+pub(super) const PAGE_TIMEOUT: Duration = FETCH_WAIT.saturating_add(OPEN_TIMEOUT);
+/// Maximum length of a line or a report, in bytes. Fifteen members with the longest host names take 5 KiB.
+const MAX_REPLY_LEN: usize = 16 << 10;
+/// Maximum length of a page of messages, in bytes. Its last message may have the largest size.
+const MAX_PAGE_LEN: usize = HIGHEST_MAX_VALUE_LEN + (2 << 20);
 /// Maximum size of the password file, in bytes.
 const MAX_PASSWORD_FILE_LEN: u64 = 1 << 20;
 
@@ -102,7 +109,7 @@ impl Connector {
             };
             let mut link = Link { stream: BufReader::new(stream), timeout: OPEN_TIMEOUT };
             if let Some(password) = &self.password {
-                link.call(&[b"AUTH", self.user.as_bytes(), &password.get()]).await?;
+                link.call(&[b"AUTH", self.user.as_bytes(), &password.get()], OPEN_TIMEOUT, 0).await?;
             }
             Ok(link)
         };
@@ -143,29 +150,48 @@ impl Link {
     /// Returns the server's encoded report.
     pub(super) async fn poll(&mut self) -> io::Result<Vec<u8>> {
         let limit = std::mem::replace(&mut self.timeout, REPLY_TIMEOUT);
-        timeout(limit, self.call(&[b"CLUSTER", b"MYSHARD"])).await.map_err(|_| io::ErrorKind::TimedOut)?
+        self.call(&[b"CLUSTER", b"MYSHARD"], limit, MAX_REPLY_LEN).await
     }
 
-    /// Sends a request whose reply is a status or a string of one line, and returns that line.
-    async fn call(&mut self, arguments: &[&[u8]]) -> io::Result<Vec<u8>> {
+    /// Sends an encoded fetch of messages, and returns the encoded page.
+    pub(super) async fn fetch(&mut self, fetch: &[u8]) -> io::Result<Vec<u8>> {
+        self.call(&[b"CLUSTER", b"MESSAGES", fetch], PAGE_TIMEOUT, MAX_PAGE_LEN).await
+    }
+
+    /// Sends a request whose reply is a status or a string of at most `max_len` bytes, and returns that. It fails if the
+    /// server is silent for the time `limit`.
+    async fn call(&mut self, arguments: &[&[u8]], limit: Duration, max_len: usize) -> io::Result<Vec<u8>> {
         let mut request = BytesMut::new();
         let mut writer = ReplyWriter::new(&mut request, ProtocolVersion::Resp2);
         writer.array(arguments.len());
         arguments.iter().for_each(|argument| writer.bulk(argument));
-        self.stream.write_all(&request).await?;
-        self.stream.flush().await?;
-        let line = self.read_line().await?;
-        match line.split_first() {
-            Some((b'+', _)) => Ok(line),
-            Some((b'$', _)) => self.read_line().await,
-            Some((b'-', error)) => Err(io::Error::other(quote(error))),
-            _ => Err(io::Error::other("invalid reply: it is not a Skink server, or it requires TLS")),
+        let exchange = async {
+            self.stream.write_all(&request).await?;
+            self.stream.flush().await?;
+            self.read_line().await
+        };
+        let line = timeout(limit, exchange).await??;
+        let len = match line.split_first() {
+            Some((b'+', _)) => return Ok(line),
+            Some((b'$', digits)) => parse_integer(digits).and_then(|len| usize::try_from(len).ok()),
+            Some((b'-', error)) => return Err(io::Error::other(quote(error))),
+            _ => return Err(io::Error::other("invalid reply: it is not a Skink server, or it requires TLS")),
+        };
+        let len = len.filter(|len| *len <= max_len).ok_or_else(|| io::Error::other("invalid reply: it is too long"))?;
+        memory::claim_growth(Purpose::Request, 0, len).map_err(io::Error::other)?;
+        let (mut text, mut rest) = (Vec::new(), (&mut self.stream).take(len as u64 + 2));
+        while rest.limit() > 0 {
+            if timeout(limit, rest.read_buf(&mut text)).await?? == 0 {
+                return Err(io::Error::other("the server closed the connection"));
+            }
         }
+        text.truncate(len);
+        Ok(text)
     }
 
     async fn read_line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        let len = (&mut self.stream).take(MAX_REPLY_LEN).read_until(b'\n', &mut line).await?;
+        let len = (&mut self.stream).take(MAX_REPLY_LEN as u64).read_until(b'\n', &mut line).await?;
         match line.strip_suffix(b"\r\n") {
             Some(text) => Ok(text.to_vec()),
             None if len == 0 => Err(io::Error::other("the server closed the connection")),

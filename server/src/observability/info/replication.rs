@@ -3,6 +3,7 @@
 //! Fields specific to Redis replication (offsets, backlogs, replication IDs) have no equivalent and are omitted.
 
 use super::Fields;
+use crate::discovery::topology::RedisRole;
 use crate::net::peer_tls::PeerCertificate;
 use crate::resp::Frame;
 use crate::statement::show::{ReplicaRow, to_table};
@@ -12,33 +13,56 @@ use skink_replication::types::address::Endpoint;
 use skink_replication::types::alarm::AlarmSet;
 use std::path::PathBuf;
 
-/// The role in `HELLO` and `INFO replication`, by which clients look for a server that accepts writes. Every replica
-/// does. Only the checks of Sentinel clients, [`role`] and [`follower_role`], can report another one.
-pub(crate) const REDIS_ROLE: &str = "master";
-
 fn is_connected(replica: &ReplicaStatus) -> bool {
     !matches!(replica.condition, Condition::Unreachable | Condition::Stopped)
 }
 
-/// The reply to `ROLE`, in Redis' form, given the master that this server follows.
-pub(crate) fn role(master: Option<Endpoint>) -> Frame {
-    Frame::Array(match master {
-        None => vec![Frame::bulk(REDIS_ROLE), Frame::Integer(0), Frame::Array(Vec::new())],
-        Some(Endpoint { host, port }) => {
-            let port = Frame::Integer(port.into());
-            vec![Frame::bulk("slave"), Frame::bulk(host), port, Frame::bulk("connected"), Frame::Integer(0)]
+/// The reply to `ROLE`, in Redis' form.
+pub(crate) fn role(role: &RedisRole) -> Frame {
+    Frame::Array(match role {
+        RedisRole::Master(replicas) => {
+            let replica = |Endpoint { host, port }: &Endpoint| {
+                Frame::Array([host.clone(), port.to_string(), "0".into()].map(Frame::bulk).into())
+            };
+            vec![Frame::bulk("master"), Frame::Integer(0), Frame::Array(replicas.iter().map(replica).collect())]
+        }
+        RedisRole::Replica(Endpoint { host, port }) | RedisRole::Disconnected(Endpoint { host, port }) => {
+            let link = Frame::bulk(if matches!(role, RedisRole::Replica(_)) { "connected" } else { "connect" });
+            vec![
+                Frame::bulk("slave"),
+                Frame::bulk(host.clone()),
+                Frame::Integer((*port).into()),
+                link,
+                Frame::Integer(0),
+            ]
         }
     })
 }
 
-/// The fields that replace `role` in `INFO` without arguments, which is how ioredis checks a replica.
-pub(super) fn follower_role(master: Endpoint) -> Fields {
-    vec![
-        ("role", "slave".to_string()),
-        ("master_host", master.host),
-        ("master_port", master.port.to_string()),
-        ("master_link_status", "up".to_string()),
-    ]
+/// The fields of `INFO` that give the role.
+pub(super) fn role_fields(role: &RedisRole) -> Fields {
+    match role {
+        RedisRole::Master(replicas) => {
+            vec![("role", "master".into()), ("connected_slaves", replicas.len().to_string())]
+        }
+        RedisRole::Replica(master) | RedisRole::Disconnected(master) => vec![
+            ("role", "slave".into()),
+            ("master_host", master.host.clone()),
+            ("master_port", master.port.to_string()),
+            ("master_link_status", if matches!(role, RedisRole::Replica(_)) { "up" } else { "down" }.into()),
+            ("slave_read_only", "0".into()),
+            ("connected_slaves", "0".into()),
+        ],
+    }
+}
+
+/// Returns the `slaveN` lines of `INFO`.
+pub(super) fn listed_replicas(role: &RedisRole) -> Vec<String> {
+    let RedisRole::Master(replicas) = role else { return Vec::new() };
+    let line = |(index, Endpoint { host, port }): (usize, &Endpoint)| {
+        format!("slave{index}:ip={host},port={port},state=online,offset=0,lag=0")
+    };
+    replicas.iter().enumerate().map(line).collect()
 }
 
 /// Returns whether this replica is still executing or fetching the commands that it missed.
@@ -58,16 +82,14 @@ pub(super) fn info(status: &ClusterStatus) -> Fields {
     let connected = others.filter(|replica| is_connected(replica)).count();
     // Replica IDs start at 1, so 0 means no leader.
     let leader = status.leader.map_or(0, |leader| leader.get());
-    let mut fields = vec![
-        ("role", REDIS_ROLE.to_string()),
-        // Report no Redis-style replicas, which clients would use for possibly stale reads.
-        ("connected_slaves", "0".to_string()),
+    let mut fields = role_fields(&RedisRole::WRITABLE);
+    fields.extend([
         ("connected_replicas", connected.to_string()),
         ("replica_id", status.own.to_string()),
         ("leader_id", leader.to_string()),
         ("cluster_size", members.to_string()),
         ("cluster_configuration", status.configuration.to_string()),
-    ];
+    ]);
     if let Some(own) = status.own() {
         fields.extend([
             ("replica_role", own.role.to_string()),

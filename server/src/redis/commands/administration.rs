@@ -262,16 +262,15 @@ fn bgsave(mut reader: ArgumentReader) -> Requested {
 }
 
 fn wait(mut reader: ArgumentReader) -> Requested {
-    Ok(AdminRequest::Wait { replicas: reader.integer()?, timeout_ms: reader.timeout_ms()? }.into())
+    Ok(AdminRequest::Wait { replicas: reader.integer()?, timeout_ms: reader.timeout_ms()?, counts_local: false }.into())
 }
 
 fn waitaof(mut reader: ArgumentReader) -> Requested {
     if !matches!(reader.integer()?, 0 | 1) {
         return Err(invalid("value is out of range, value must between 0 and 1"));
     }
-    reader.at_least(0, "value is out of range, must be positive")?;
-    reader.timeout_ms()?;
-    Ok(AdminRequest::WaitDurable.into())
+    let replicas = reader.at_least(0, "value is out of range, must be positive")?.cast_signed();
+    Ok(AdminRequest::Wait { replicas, timeout_ms: reader.timeout_ms()?, counts_local: true }.into())
 }
 
 /// Number of entries that `SLOWLOG GET` returns by default, as in Redis.

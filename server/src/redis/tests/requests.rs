@@ -248,7 +248,7 @@ fn parses_connection_and_server_commands() {
         ("BGSAVE SCHEDULE", AdminRequest::BackgroundSave.into()),
         ("LASTSAVE", ServerQuery::LastSave.into()),
         ("ROLE", ServerQuery::Role.into()),
-        ("WAIT 2 100", AdminRequest::Wait { replicas: 2, timeout_ms: 100 }.into()),
+        ("WAIT 2 100", AdminRequest::Wait { replicas: 2, timeout_ms: 100, counts_local: false }.into()),
         ("TIME", ServerQuery::Time.into()),
         ("SLOWLOG GET", ServerQuery::SlowLogGet(Some(10)).into()),
         ("SLOWLOG GET -1", ServerQuery::SlowLogGet(None).into()),

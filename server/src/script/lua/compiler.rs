@@ -12,7 +12,7 @@ use std::collections::HashMap;
 pub const MAX_SOURCE_LEN: usize = 256 << 10;
 pub(super) const MAX_CACHED_SCRIPTS: usize = 2048;
 const MAX_CACHED_BYTECODE_LEN: usize = 8 << 20;
-/// The flags of scripts and functions, in the order in which Redis lists them. Only `no-writes` has an effect.
+/// The flags of scripts and functions, in the order in which Redis lists them. The first and the last have an effect.
 pub(super) const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A compiled script or function library.
@@ -22,6 +22,8 @@ pub struct Script {
     pub is_read_only: bool,
     /// Whether the source starts with a `#!lua` line.
     pub has_shebang: bool,
+    /// Whether it has no such line, or the flag `allow-cross-slot-keys`.
+    pub may_cross_slots: bool,
     pub(super) function: Function,
     pub(crate) sha: Sha,
     /// For `FCALL`: the function to call.
@@ -36,16 +38,28 @@ impl Script {
         let start =
             if has_shebang { memchr::memchr(b'\n', source).ok_or(invalid("Invalid script shebang"))? } else { 0 };
         let (shebang, body) = source.split_at(start);
-        let is_read_only = has_shebang && forbids_writes(&String::from_utf8_lossy(shebang))?;
+        let shebang = String::from_utf8_lossy(shebang);
+        let flags = flags_of(&shebang)?;
         let script = Script::of_body(lua, sha, body, "script (new function): user_script")?;
-        Ok(Script { is_read_only, has_shebang, ..script })
+        Ok(if has_shebang { script.with_flags(&flags) } else { script })
+    }
+
+    /// Applies the flags of its `#!lua` line, or of the function that it calls.
+    pub(super) fn with_flags(self, flags: &[impl AsRef<str>]) -> Script {
+        let has = |wanted| flags.iter().any(|flag| flag.as_ref() == wanted);
+        Script {
+            has_shebang: true,
+            is_read_only: has("no-writes"),
+            may_cross_slots: has("allow-cross-slot-keys"),
+            ..self
+        }
     }
 
     /// Compiles a library, whose first line has been checked.
     pub(super) fn compile_library(lua: &Lua, id: Sha, source: &[u8]) -> Result<Script, RequestError> {
         check_source_len(source)?;
         let body = &source[memchr::memchr(b'\n', source).unwrap_or(source.len())..];
-        Ok(Script { has_shebang: true, ..Script::of_body(lua, id, body, "function: user_function")? })
+        Script::of_body(lua, id, body, "function: user_function")
     }
 
     /// `what` names the code in an error.
@@ -64,7 +78,15 @@ impl Script {
             invalid(format!("Error compiling {what}:{}", excerpt(message.as_bytes())))
         })?;
         dialect::quoted_strings(&body).for_each(literals::add);
-        Ok(Script { is_read_only: false, has_shebang: false, function, sha, callee: None, bytecode_len })
+        Ok(Script {
+            is_read_only: false,
+            has_shebang: false,
+            may_cross_slots: true,
+            function,
+            sha,
+            callee: None,
+            bytecode_len,
+        })
     }
 }
 
@@ -87,25 +109,24 @@ fn load(lua: &Lua, source: &[u8]) -> mlua::Result<(Function, usize)> {
     Ok((function, bytecode.len()))
 }
 
-/// Validates a shebang line, and returns whether it has the flag `no-writes`.
-fn forbids_writes(shebang: &str) -> Result<bool, RequestError> {
+/// Validates a shebang line, and returns its flags.
+fn flags_of(shebang: &str) -> Result<Vec<&str>, RequestError> {
     let error = |what: &str, word: &str| invalid(format!("{what}: {}", excerpt(word.as_bytes())));
     let mut words = shebang.split_ascii_whitespace();
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
         return Err(error("Unexpected engine in script shebang", engine));
     }
-    let mut is_read_only = false;
+    let mut found = Vec::new();
     for option in words {
         let flags = option.strip_prefix("flags=").ok_or_else(|| error("Unknown lua shebang option", option))?;
         for flag in flags.split_terminator(',') {
-            match flag {
-                "no-writes" => is_read_only = true,
-                _ if FLAGS.contains(&flag) => {}
-                _ => return Err(error("Unexpected flag in script shebang", flag)),
+            if !FLAGS.contains(&flag) {
+                return Err(error("Unexpected flag in script shebang", flag));
             }
+            found.push(flag);
         }
     }
-    Ok(is_read_only)
+    Ok(found)
 }
 
 /// Compiled scripts, each with the value of `uses` at its last use.

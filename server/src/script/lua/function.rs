@@ -63,8 +63,7 @@ impl Script {
     /// Turns a compiled library into the call of one of its functions.
     pub(crate) fn calling(self, library: &str, function: &Function) -> Script {
         let callee = Callee { name: function.name.clone(), label: format!("#!lua name={library}") };
-        let is_read_only = function.flags.iter().any(|flag| flag == "no-writes");
-        Script { is_read_only, callee: Some(Box::new(callee)), ..self }
+        Script { callee: Some(Box::new(callee)), ..self.with_flags(&function.flags) }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Client libraries in cluster mode, and Valkey's tools, on two shards that fail.
 
 use super::cluster_clients::{ClusterClients, Settings, TAGS};
+use super::program::Program;
 use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::{Cluster, Shards, Watchdog, tools};
@@ -49,6 +50,26 @@ fn tuned_libraries_survive_a_hung_leader_and_start_during_an_outage() {
     shards.low.kill9_all();
     shards.high.wait_for_info(1, "shards_unreachable", |names| names == "low");
     ClusterClients::start(&seeds, &TAGS[2..], Settings::Tuned).stop_and_check(&shards.high.addresses().client(1));
+}
+
+#[test]
+#[ignore = "needs Node and npm"]
+fn bull_and_socket_io_survive_a_kill_in_each_shard() {
+    let _watchdog = Watchdog::minutes(10, "bull_and_socket_io_survive_a_kill_in_each_shard");
+    let mut shards = Shards::of_clusters(SMALL);
+    let leaders = [shards.low.leader(), shards.high.leader()];
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/cluster_pubsub.js");
+    let mut program = Program::start(tools::node_with_redis_clients().arg(script).args(seeds(&shards)));
+    let mut run_round = |number: u32| {
+        program.proceed();
+        assert_eq!(program.next(), Some(format!("round {number}")));
+    };
+    run_round(1);
+    for ((shard, leader), number) in [&mut shards.low, &mut shards.high].into_iter().zip(leaders).zip(2..) {
+        shard.kill9(leader);
+        shard.leader_of(&others(leader));
+        run_round(number);
+    }
 }
 
 #[test]

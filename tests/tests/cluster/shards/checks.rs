@@ -9,6 +9,7 @@ use skink_tests::shards::map_entry;
 use skink_tests::{Server, Shards, Watchdog, Wire};
 
 const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot";
+const NOT_LOCAL: &str = "-ERR Script attempted to access a non local key in a cluster node: the key 'a'";
 
 /// Sends a request whose arguments may have spaces, and checks how its reply starts.
 #[track_caller]
@@ -53,8 +54,6 @@ fn refusals_keep_later_requests_from_doing_harm() {
     assert!(statistics.split("cmdstat_").any(|it| it.starts_with("select:") && it.contains("rejected_calls=0")));
     wire.exchange("SELECT 0; MULTI; SELECT 1; SET b 1; EXEC", &format!("+OK; +OK; {out_of_range}; {aborted}"));
     wire.exchange("WATCH a; MULTI; SET b 1; EXEC", &format!("-MOVED; +OK; {aborted}"));
-    wire.exchange("MULTI; PUBLISH b m; SET b 1; EXEC", &format!("+OK; -ERR PUBLISH; {aborted}"));
-    assert!(wire.say("PUBLISH b m").contains("use SPUBLISH"));
     wire.exchange("CLIENT REPLY OFF; SET a 1; MSET b 1 c 1; CLIENT REPLY ON; DBSIZE", "+OK; :0");
     // A refused `EXEC` ends the transaction and its watches, and each refusal keeps its place among the replies.
     wire.exchange("WATCH b; MULTI; SET b 1; SET c 1; EXEC", "+OK; +OK; +QUEUED; +QUEUED; -CROSSSLOT");
@@ -96,18 +95,24 @@ fn script_that_leaves_its_slot_has_no_effect_at_any_replica() {
             ("'mset', 'b', 1, 'c', 1", &crossed("c", 7365)),
             ("'exists', ''", &crossed("", 0)),
             ("'spublish', 'c', 'm'", "-CROSSSLOT"),
-            ("'publish', 'b', 'm'", "-ERR PUBLISH"),
             ("'select', 1", "-ERR DB index"),
             ("'move', 'b', 1", "-ERR DB index"),
             ("'sort', '{b}list', 'get', '*'", "-ERR GET option"),
         ] {
-            let script = format!("redis.call('set', 'b', 1) pcall(redis.pcall, {call}) return 1");
+            let script = format!("#!lua\nredis.call('set', 'b', 1) pcall(redis.pcall, {call}) return 1");
             expect(&mut wire, &["EVAL", &script, "0"], reply);
         }
-        expect(&mut wire, &["EVAL", "redis.call('set', 'c', 1)", "1", "b"], &crossed("c", 7365));
+        expect(&mut wire, &["EVAL", "#!lua\nredis.call('set', 'c', 1)", "1", "b"], &crossed("c", 7365));
         expect(&mut wire, &["EVAL", "redis.call('dbsize') redis.pcall('set', 'a', 1)", "0"], "-MOVED 15495 ");
         // The commands of a transaction decide the slot, even those after the script.
-        wire.exchange("MULTI; EVAL redis.call('set','c',1) 0; SET b 1; EXEC", "+OK; +QUEUED; +QUEUED; -CROSSSLOT");
+        wire.exchange("MULTI", "+OK");
+        expect(&mut wire, &["EVAL", "#!lua\nredis.call('set', 'c', 1)", "0"], "+QUEUED");
+        wire.exchange("SET b 1; EXEC", "+QUEUED; -CROSSSLOT");
+        // Without that first line, each command may have another slot of this shard.
+        for (call, reply) in [("'get', 'a'", NOT_LOCAL), ("'mset', 'b', 1, 'c', 1", CROSSSLOT)] {
+            let script = format!("redis.call('set', 'b', 1) redis.call('set', 'c', 1) pcall(redis.pcall, {call})");
+            expect(&mut wire, &["EVAL", &script, "0"], reply);
+        }
         expect(&mut wire, &["DBSIZE"], ":0");
     }
     // Each call in a pipeline has its own slot.
@@ -117,32 +122,47 @@ fn script_that_leaves_its_slot_has_no_effect_at_any_replica() {
 }
 
 #[test]
-fn shard_with_all_slots_accepts_publish() {
-    let _watchdog = Watchdog::minutes(2, "shard_with_all_slots_accepts_publish");
-    let folder = tempfile::tempdir().unwrap();
-    let map = folder.path().join("shards.toml");
-    std::fs::write(&map, map_entry("all", "0-16383", &["127.0.0.1:1".into()])).unwrap();
-    let server = Server::start(&[SMALL, &["--shard", "all", "--shard-map", map.to_str().unwrap()]].concat());
-    server.wire().exchange("PUBLISH a m; EVAL return(redis.call('publish','a','m')) 0; MGET a b", ":0; :0; -CROSSSLOT");
+fn scripts_and_counts_cover_the_slots_of_their_shard() {
+    let _watchdog = Watchdog::minutes(2, "scripts_and_counts_cover_the_slots_of_their_shard");
+    let shards = Shards::of_servers(SMALL);
+    let mut wire = shards.low.wire();
+    let delete =
+        "for _, key in ipairs(redis.call('keys', '*')) do redis.call('del', key) end return redis.call('dbsize')";
+    let library = format!(
+        "#!lua name=l\nredis.register_function{{function_name='f', flags={{'allow-cross-slot-keys'}}, \
+         callback=function() {delete} end}} redis.register_function('g', function() {delete} end)"
+    );
+    expect(&mut wire, &["FUNCTION", "LOAD", &library], "$1");
+    let flagged = format!("#!lua flags=allow-cross-slot-keys\n{delete}");
+    for call in [["EVAL", delete, "0"], ["EVAL", &flagged, "0"], ["FCALL", "f", "0"]] {
+        wire.exchange("MSET b 1 {b}2 1; SET c 1; FCALL g 0", "+OK; +OK; -CROSSSLOT");
+        wire.exchange("CLUSTER COUNTKEYSINSLOT 3300; CLUSTER COUNTKEYSINSLOT 15495", ":2; :0");
+        wire.exchange("CLUSTER GETKEYSINSLOT 3300 1; CLUSTER GETKEYSINSLOT 7365 9", "*1 b; *1 c");
+        expect(&mut wire, &call, ":0");
+    }
+    wire.exchange(
+        "CLUSTER COUNTKEYSINSLOT 16384; CLUSTER GETKEYSINSLOT 0 -1",
+        "-ERR Invalid slot; -ERR Invalid slot or",
+    );
 }
 
 #[test]
 fn unsharded_cluster_counts_what_a_shard_would_refuse() {
     let _watchdog = Watchdog::minutes(2, "unsharded_cluster_counts_what_a_shard_would_refuse");
     let server = Server::start(&[SMALL, &["--redis-cluster"]].concat());
-    let counts = || ["cross_slot", "publish", "database"].map(|kind| server.info(&format!("would_refuse_{kind}")));
+    let counts = || ["cross_slot", "database"].map(|kind| server.info(&format!("would_refuse_{kind}")));
     let mut wire = server.wire();
     wire.exchange("SET a 1; MGET b {b}2; SPUBLISH a m; SELECT 0", "+OK; *2; :0; +OK");
-    assert_eq!(counts(), [0, 0, 0]);
+    assert_eq!(counts(), [0, 0]);
     wire.exchange("EVAL redis.call('incr','a')redis.call('incr','c') 1 b; GET a", "; 2");
-    assert_eq!(counts(), [1, 0, 0]);
+    assert_eq!(counts(), [1, 0]);
     // Each of these counts once.
     wire.exchange("MULTI; MGET a b; EXEC; MULTI; GET a; GET b; EXEC", "+OK; +QUEUED; *1; +OK; +QUEUED; +QUEUED; *2");
     wire.exchange("EVAL return(redis.call('mget','a','b')) 2 a b; SORT b BY w*", "*2; *0");
     expect(&mut wire, &["STATEMENT", "READ 'a', 'b'"], "*2");
     wire.exchange("PUBLISH a m; EVAL return(redis.call('publish','a','m')) 0", ":0; :0");
     wire.exchange("MOVE a 1; SELECT 1; GET a", ":1; +OK; 2");
-    assert_eq!(counts(), [6, 2, 3]);
+    assert_eq!(counts(), [6, 3]);
     let log = server.log();
     let lines: Vec<_> = log.lines().filter(|line| line.contains("a shard would refuse")).collect();
     let client = format!("client={}", wire.stream().local_addr().unwrap());

@@ -129,6 +129,7 @@ const OWN: &[(Needs, &str)] = &[
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),
     (NoKey, "CLIENT STALE-READS on, CLUSTER INFO, CLUSTER SLOTS, CLUSTER SHARDS, CLUSTER NODES, CLUSTER MYID"),
     (NoKey, "CLUSTER MYSHARD, CLUSTER KEYSLOT KEY, CLUSTER HELP"),
+    (ReadAll, "CLUSTER COUNTKEYSINSLOT 0, CLUSTER GETKEYSINSLOT 0 1"),
     (NoKey, "CHECKPOINT, CHECKPOINT RELEASE, CHECKPOINT HELP, EXPORT HELP, BACKUP HELP, COMPACT"),
     (NoKey, "EXPORT END, REPLICA ADD 4 127.0.0.1:1, REPLICA REMOVE 4, REPLICA HELP, UPGRADE FINALIZE, UPGRADE HELP"),
     (NoKey, "SHARD RETIRE 1, SHARD CANCEL 1, SHARD REPLACE 1, SHARD ACTIVATE 1, SHARD HELP"),
@@ -312,6 +313,8 @@ fn every_command_obeys_the_rules() {
     let _watchdog = Watchdog::minutes(10, "every_command_obeys_the_rules");
     let mut untried = categories(&mut Server::start(&[]).connect());
     assert!(untried.len() > 90, "{untried:?}");
+    // It needs all channels, which a test of the shards checks.
+    untried.remove("cluster|messages");
     let folder = tempfile::tempdir().unwrap();
     let server = start(folder.path(), USERS);
     let mut admin = login(server.wire(), "admin");

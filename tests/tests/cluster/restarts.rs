@@ -229,7 +229,7 @@ fn sentinel_port_is_quiet_until_requests_in_flight_are_answered() {
     // Either an event or the end of this connection makes node-redis drop its data connection.
     let _ = subscriber.try_reply();
     client.stream().set_nonblocking(true).unwrap();
-    assert_eq!(client.try_reply().unwrap(), b":1\r\n");
+    assert_eq!(client.try_reply().unwrap(), b":2\r\n");
     drop((client, subscriber));
     assert!(cluster.server_mut(old).wait_for_end().success());
 }

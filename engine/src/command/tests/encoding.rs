@@ -18,6 +18,7 @@ use crate::command::{
     Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, SplitId, SplitStep, StringCommand,
     Transaction, TreeId, Unmet,
 };
+use crate::key::slot::Slot;
 use crate::key::{KeyBuf, Space, ValueType};
 use crate::position::Revision;
 use crate::version::ClusterVersion;
@@ -70,6 +71,8 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(Action::SetNotifications("Egx".parse().unwrap()).into());
     all.push(DatabaseCommand::RankBySize(RangeQuery::new(Range::all(), 2)).into());
     all.extend(row().map(|operation| RowCommand { key: key(), operation }.into()));
+    let pattern = Some(Pattern::Slot(Slot::of(b"key")));
+    all.push(DatabaseCommand::CountRange(RangeQuery { pattern, ..RangeQuery::new(Range::all(), 2) }).into());
     all.push(apply_with_chunks());
     for step in [SplitStep::Retire, SplitStep::Cancel, SplitStep::Replace, SplitStep::Activate] {
         let last_ended = (step == SplitStep::Retire).then_some(SplitId(7));

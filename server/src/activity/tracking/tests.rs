@@ -11,6 +11,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+/// The version of each key that a client has read, or `None` if it was absent.
+type Cache = BTreeMap<Bytes, Option<u64>>;
+
 impl Recipient for Rc<Cell<bool>> {
     fn notify(&self) {
         self.set(true);
@@ -33,7 +36,7 @@ proptest! {
         steps in vec((0..5_u8, 0..3_usize, select(vec!["a", "ab", "abc", "ad", "ae", "af"])), 0..200),
     ) {
         let (mut table, mut versions) = (Table::new(max_len), BTreeMap::new());
-        let mut clients: [(Rc<Cell<bool>>, BTreeMap<Bytes, Option<u64>>); 3] = Default::default();
+        let mut clients: [(Rc<Cell<bool>>, Cache); 3] = Default::default();
         (0..3).for_each(|id| table.join(id as u64, Rc::clone(&clients[id].0)));
         prop_assert!(table.add_prefixes(2, &["a".into()]));
         let last = (0..3).map(|id| (4, id, "a"));

@@ -18,8 +18,8 @@ fn messages_of_commands_transactions_and_scripts_arrive_once_and_in_order() {
     let mut pattern = subscriber(shards.high.wire(), "PSUBSCRIBE *");
     publisher.exchange(
         "SET b 1; SPUBLISH b sharded; PUBLISH news 1; MULTI; PUBLISH news 2; PUBLISH other 3; EXEC; \
-         EVAL redis.call('publish','news',4) 1 b",
-        "+OK; :0; :0; +OK; +QUEUED; +QUEUED; *2; ",
+         EVAL return(redis.call('publish','news',4)) 1 b",
+        "+OK; :0; :0; +OK; +QUEUED; +QUEUED; *2; :0",
     );
     for expected in ["news 1", "news 2", "other 3", "news 4"] {
         assert_eq!(pattern.words(), format!("*4 pmessage * {expected}"));

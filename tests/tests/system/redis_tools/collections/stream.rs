@@ -53,6 +53,8 @@ pub(super) const FAMILY: Family = Family {
     special: |words| match &*words[0] {
         "XADD" if words.contains(&"*".into()) => Some(automatic_id),
         "XTRIM" if words.contains(&"~".into()) => Some(approximate_trim),
+        // Redis 7.2 lacks this ID. The tests of field expiry compare it with Redis 8.
+        "XREAD" | "XREADGROUP" if words.contains(&"+".into()) => Some(|_, _| {}),
         "XSETID" => Some(set_id),
         _ => None,
     },

@@ -130,6 +130,11 @@ impl Tracker {
         self.current().take(id, is_ready, is_own_write)
     }
 
+    /// Takes a member's own invalidations whether or not it is ready for them, and goes on tracking their keys.
+    pub(crate) fn take_early(&self, id: u64, is_own_write: impl Fn(Revision) -> bool) -> Invalidations {
+        self.current().take_early(id, is_own_write)
+    }
+
     /// Returns the number of distinct tracked keys, and of distinct prefixes.
     pub(crate) fn sizes(&self) -> (usize, usize) {
         self.table.lock().sizes()

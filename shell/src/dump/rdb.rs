@@ -255,10 +255,9 @@ fn spool_failed(error: io::Error) -> RdbError {
     RdbError::Io(io::Error::other(format!("cannot keep a stream in a temporary file: {error}; set TMPDIR")))
 }
 
-/// A pending entry, with the positions of its group and its consumer among a stream's `groups`.
+/// A pending entry, with the position of its consumer among those of its stream.
 struct Pending {
     id: EntryId,
-    group: usize,
     consumer: usize,
     delivered_at_ms: u64,
     deliveries: u64,
@@ -269,9 +268,10 @@ struct Stream {
     /// For each entry: its id, the number of its strings, and each string's length and bytes. Numbers have 8 bytes.
     entries: BufWriter<SpooledTempFile>,
     entry_count: u64,
-    /// The elements of the groups and their consumers, and the position of the latest group among them.
     groups: Vec<Element>,
-    group: usize,
+    /// The position of each consumer's group, and its own name. Their elements repeat the group's name, which may be
+    /// long, so they are built one at a time.
+    consumers: Vec<(usize, Vec<u8>)>,
     pending: Vec<Pending>,
     end: Element,
 }
@@ -279,7 +279,14 @@ struct Stream {
 impl Stream {
     fn new() -> Stream {
         let entries = BufWriter::new(SpooledTempFile::new(MAX_HELD_ENTRIES_LEN));
-        Stream { entries, entry_count: 0, groups: Vec::new(), group: 0, pending: Vec::new(), end: Element::new() }
+        Stream {
+            entries,
+            entry_count: 0,
+            groups: Vec::new(),
+            consumers: Vec::new(),
+            pending: Vec::new(),
+            end: Element::new(),
+        }
     }
 
     fn add(&mut self, piece: Piece<'_>) -> io::Result<()> {
@@ -296,7 +303,6 @@ impl Stream {
                 self.end = vec![b"end".into(), id_text(last_id), text(entries_added), id_text(max_deleted_id)];
             }
             Piece::Group { name, last_id, entries_read } => {
-                self.group = self.groups.len();
                 self.groups.push(vec![
                     b"group".into(),
                     name.into(),
@@ -305,11 +311,10 @@ impl Stream {
                 ]);
             }
             Piece::Consumer { name, .. } => {
-                self.groups.push(owned(&[b"consumer", &self.groups[self.group][1], name]));
+                self.consumers.push((self.groups.len() - 1, name.into()));
             }
             Piece::Pending { id, delivered_at_ms, deliveries } => {
-                let (group, consumer) = (self.group, self.groups.len() - 1);
-                self.pending.push(Pending { id, group, consumer, delivered_at_ms, deliveries });
+                self.pending.push(Pending { id, consumer: self.consumers.len() - 1, delivered_at_ms, deliveries });
             }
             _ => unreachable!("the pieces of a value fit its type"),
         }
@@ -318,11 +323,18 @@ impl Stream {
 
     /// Passes on the groups and consumers, then the entries and pending entries by their ids, and then the counters.
     fn into_elements<E>(mut self, sink: &mut dyn FnMut(Element) -> Result<(), Stop<E>>) -> Result<(), Stop<E>> {
-        self.groups.iter().cloned().try_for_each(&mut *sink)?;
+        let mut consumers = self.consumers.iter().peekable();
+        for (position, group) in self.groups.iter().enumerate() {
+            sink(group.clone())?;
+            while let Some((_, name)) = consumers.next_if(|(of, _)| *of == position) {
+                sink(owned(&[b"consumer", &group[1], name]))?;
+            }
+        }
         self.pending.sort_by_key(|pending| pending.id);
         let mut pending = self.pending.iter().peekable();
-        let element = |&Pending { id, group, consumer, delivered_at_ms, deliveries }: &Pending| {
-            let (group, consumer) = (self.groups[group][1].clone(), self.groups[consumer][2].clone());
+        let element = |&Pending { id, consumer, delivered_at_ms, deliveries }: &Pending| {
+            let (group, consumer) = self.consumers[consumer].clone();
+            let group = self.groups[group][1].clone();
             vec![b"pending".into(), id_text(id), group, consumer, text(delivered_at_ms), text(deliveries)]
         };
         let mut file = self.entries.into_inner().map_err(|error| spool_failed(error.into_error()))?;

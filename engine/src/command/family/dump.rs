@@ -154,7 +154,13 @@ fn restore(cx: &mut Evaluation<'_>, key: &Bytes, payload: &[u8], expiry: Expiry)
         piece => value.add(cx, piece).map(|()| elements += 1),
     })?;
     match obstacle {
-        Some(obstacle @ Obstacle::TooLong) => return Err(CommandError::TooLarge(obstacle.to_string().into()).into()),
+        Some(Obstacle::TooLong) => {
+            let text = format!(
+                "the payload has an element of more than {max_value_len} bytes (--max-value-mb), or more than \
+                 {max_expanded_len} bytes in all; `skink import` takes collections of any size"
+            );
+            return Err(CommandError::TooLarge(text.into()).into());
+        }
         Some(obstacle) => return Err(RdbError::Unsupported(obstacle.to_string().into()).into()),
         None if elements == 0 => return Err(bad_format()),
         None => {}

@@ -327,20 +327,16 @@ impl<R: Recipient> Table<R> {
         self.members.contains_key(&to)
     }
 
+    /// Takes a member's own invalidations although it may have reads in flight. Its keys therefore stay tracked.
+    pub(super) fn take_early(&mut self, id: u64, is_own_write: impl Fn(Revision) -> bool) -> Invalidations {
+        let Some(member) = self.members.get_mut(&id) else { return Invalidations::NONE };
+        distinct(member.take(Purpose::Own, &mut self.memory), &mut |_, at| !is_own_write(at))
+    }
+
     pub(super) fn take(&mut self, id: u64, is_ready: bool, is_own_write: impl Fn(Revision) -> bool) -> Taken {
         let [own, redirected, remote] = [Invalidations::NONE; 3];
         let mut taken = Taken { own, is_withheld: false, redirected, remote, is_cut_off: false };
         let Some(member) = self.members.get_mut(&id) else { return taken };
-        let distinct = |queue: Queue, is_wanted: &mut dyn FnMut(&Bytes, Revision) -> bool| {
-            let mut seen = HashSet::new();
-            let wanted =
-                queue.changes.into_iter().filter(|(name, at)| is_wanted(name, *at) && seen.insert(name.clone()));
-            if queue.has_all_changed {
-                Invalidations::All
-            } else {
-                Invalidations::Keys(wanted.map(|it| it.0).collect())
-            }
-        };
         taken.is_cut_off = member.is_cut_off;
         taken.redirected = distinct(member.take(Purpose::Redirected, &mut self.memory), &mut |_, _| true);
         taken.remote = distinct(member.take(Purpose::Remote, &mut self.memory), &mut |_, _| true);
@@ -355,4 +351,11 @@ impl<R: Recipient> Table<R> {
         }
         taken
     }
+}
+
+/// Returns the wanted keys of a queue, each once.
+fn distinct(queue: Queue, is_wanted: &mut dyn FnMut(&Bytes, Revision) -> bool) -> Invalidations {
+    let mut seen = HashSet::new();
+    let wanted = queue.changes.into_iter().filter(|(name, at)| is_wanted(name, *at) && seen.insert(name.clone()));
+    if queue.has_all_changed { Invalidations::All } else { Invalidations::Keys(wanted.map(|it| it.0).collect()) }
 }

@@ -300,6 +300,7 @@ impl Tracking {
         let is_within_reply = pipeline.calls().oldest().is_some_and(|spec| spec.flags.has(Flags::PIECEWISE));
         self.is_postponed = is_within_reply || !pipeline.output().has_capacity();
         if self.is_postponed {
+            self.redirect_early(pipeline, auth);
             return Ok(false);
         }
         let enabled = self.enabled.as_deref();
@@ -336,6 +337,21 @@ impl Tracking {
             }
         }
         Ok(has_progressed)
+    }
+
+    /// Passes invalidations to the target of `REDIRECT`, which must not wait for this client to read its replies.
+    fn redirect_early(&self, pipeline: &mut Pipeline, auth: &mut Auth) {
+        let Some(enabled @ Enabled { target: Target::Local(target), .. }) = self.enabled.as_deref() else { return };
+        let own = self.server.tracker.take_early(self.client.id(), |at| enabled.own_writes.binary_search(&at).is_ok());
+        if own != Invalidations::NONE {
+            let kind = if enabled.options.mode == TrackingMode::Broadcast { Kind::Broadcast } else { Kind::Requested };
+            // A user who has been removed may no longer learn any key.
+            let is_known = auth.follow_users();
+            let messages = Messages { pipeline, auth, can_receive: false };
+            self.server
+                .tracker
+                .redirect(*target, if is_known { messages.readable(own, kind) } else { Invalidations::All });
+        }
     }
 }
 

@@ -127,3 +127,21 @@ fn users_learn_only_keys_that_they_may_read() {
     admin.exchange(&format!("CLIENT TRACKING on REDIRECT {id}; GET secret; SET secret 2"), "+OK; 1; +OK");
     app.exchange("", ">2 invalidate _");
 }
+
+#[test]
+fn redirected_invalidation_does_not_wait_for_unread_replies() {
+    let server = Server::start(&[]);
+    let [mut writer, mut subscriber, mut reader] = [(); 3].map(|()| server.wire());
+    writer.call(&[b"SET", b"long", &vec![0; 8 << 20]]);
+    subscriber.exchange("CLIENT ID", "");
+    let id = subscriber.words();
+    subscriber.exchange("SUBSCRIBE __redis__:invalidate", "*3 subscribe");
+    reader.exchange(&format!("CLIENT TRACKING on REDIRECT {}; GET k", &id[1..]), "+OK");
+    reader.reply();
+    reader.exchange(&["GET long"; 40].join("; "), "");
+    let is_backed_up =
+        || server.wire().say("CLIENT LIST").split(' ').any(|it| it.starts_with("omem=") && it.len() > 12);
+    skink_tests::cluster::wait_until("the replies to back up", is_backed_up, || server.wire().say("CLIENT LIST"));
+    writer.exchange("SET k 1", "+OK");
+    subscriber.exchange("", "*3 message __redis__:invalidate *1 k");
+}

@@ -33,13 +33,13 @@ mod evaluation;
 mod execution;
 pub mod family;
 mod notification;
+mod ownership;
 mod pattern;
 mod plan;
 mod range;
 pub mod rdb;
 mod reply;
 mod settings;
-mod shard_state;
 mod sizes;
 
 #[cfg(test)]
@@ -83,6 +83,7 @@ pub use family::sorted_set::SortedSetCommand;
 pub use family::stream::StreamCommand;
 pub use family::string::{Put, PutMode, StringCommand};
 pub use notification::{EventClass, InvalidNotifications, KeyEvent, Message, Notifications, Publish};
+pub use ownership::{Activity, EndedMove, Handover, Move, Ownership, OwnershipChange, Phase, Step};
 pub use pattern::{Matcher, Pattern};
 pub use plan::{Plan, PlannedKey};
 pub use range::{Order, Range, RangeQuery};
@@ -90,7 +91,6 @@ pub use reply::sequence::{Form, Item, Sequence};
 pub use reply::{CommandError, Corruption, Entry, Reply, Versioned};
 pub(crate) use settings::AtomicSettings;
 pub use settings::{EvaluationSettings, Settings};
-pub use shard_state::{EndedSplits, ShardChange, ShardState, SplitId, SplitStep};
 pub(crate) use sizes::CHUNK_LEN;
 pub use sizes::{
     DEFAULT_MAX_VALUE_LEN, ENTRY_MARGIN, FLUSH_ADVICE, HIGHEST_MAX_VALUE_LEN, Limit, MAX_CHANNEL_LEN, MAX_DRAFT_MEMORY,

@@ -56,14 +56,13 @@ pub use crate::pacing::debt::{Debt, Gauges};
 pub use crate::pacing::disk_space::{DiskSpace, Headroom};
 pub use crate::segment::{ExpiredKeys, Unnamed, Verdict};
 pub use crate::store::{
-    Among, ChangeFeed, ChangeLog, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, Store,
-    Version,
+    Among, ChangeFeed, ChangeLog, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, SlotWatch,
+    Store, Version,
 };
 pub use draft::{Draft, DraftError, Drafted, DraftedChanges, InFlight};
 pub use open::Opened;
 pub use restore::{
     Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage, SalvageReport,
-    ShardEntry, SplitReport,
 };
 
 use crate::backup::archive::Archive;
@@ -72,7 +71,6 @@ use crate::directory::catalog::Catalog;
 use crate::directory::{Directory, Format, OpenDirectory};
 use crate::env::Environment;
 use crate::error::Fault;
-use crate::key::slot::SlotSet;
 use crate::version::{ClusterVersion, NotFinalized};
 use crate::wal::LogFiles;
 use std::sync::{Arc, OnceLock};
@@ -152,12 +150,6 @@ impl Engine {
     /// Returns the data directory's format, as it was at startup.
     pub fn format(&self) -> &Format {
         &self.data.format
-    }
-
-    /// Returns the slots of a shard, or `None` if the cluster is not one. They never change.
-    #[inline]
-    pub fn slots(&self) -> Option<&SlotSet> {
-        self.data.format.shape.slots.as_ref()
     }
 
     /// Returns the data directory.

@@ -338,7 +338,10 @@ impl Maintenance {
             cursor.segment = (cursor.segment + 1) % segments.len();
             let mut is_unfinished = segment.expiring_records() > 0;
             while is_unfinished {
-                is_unfinished = has_more(segment.find_expired(now_ms, &mut found));
+                let mut step = ExpiredKeys::default();
+                is_unfinished = has_more(segment.find_expired(now_ms, &mut step));
+                self.store.retain_sweepable(&mut step);
+                found.append(step);
                 if !continues(&found) {
                     break 'pass;
                 }

@@ -23,7 +23,7 @@ mod together;
 mod view;
 mod write_back;
 
-pub use changes::{ChangeFeed, ChangeLog};
+pub use changes::{ChangeFeed, ChangeLog, SlotWatch};
 pub use deliveries::OpenDelivery;
 pub use handoff::{Among, Found, HandoffReceiver, Version};
 pub use orphans::OrphanCursor;
@@ -33,7 +33,7 @@ pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
-use crate::command::{AtomicSettings, CommandError, EvaluationSettings, EventClass, Settings, ShardState};
+use crate::command::{Access, AtomicSettings, CommandError, EvaluationSettings, EventClass, Ownership, Plan, Settings};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::env::memory::MemoryBudget;
@@ -77,8 +77,6 @@ pub struct Store {
     expired_reads: Mutex<BTreeSet<KeyBuf>>,
     /// During a hand-off, those of the donor's cut.
     settings: AtomicSettings,
-    /// See [`Store::take_shard_states`].
-    shard_states: Mutex<Vec<ShardState>>,
     /// The highest instance with a command that was executed out of order. See [`Store::note_ahead`].
     ahead: AtomicU64,
     /// Whether a hand-off is being received. See [`Store::set_adopting`].
@@ -99,7 +97,7 @@ impl Store {
         manifest: &Manifest,
         next_generation: Generation,
     ) -> Store {
-        let (cuts, settings) = (manifest.segments.iter().enumerate(), manifest.settings);
+        let cuts = manifest.segments.iter().enumerate();
         let mut outbox = Outbox::default();
         outbox.note_message(manifest.last_message);
         Store {
@@ -115,8 +113,7 @@ impl Store {
             changes: Arc::default(),
             outbox: Mutex::new(outbox),
             expired_reads: Mutex::default(),
-            settings: AtomicSettings::new(settings),
-            shard_states: Mutex::new(Vec::from_iter(Some(settings.shard_state).filter(|it| *it != ShardState::Active))),
+            settings: AtomicSettings::new(manifest.settings.clone()),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             collection_work: AtomicU64::new(0),
@@ -125,7 +122,7 @@ impl Store {
         }
     }
 
-    /// Returns the state's replicated settings. This takes a lock, so requests use one of the next three methods.
+    /// Returns the state's replicated settings. This takes a lock, so requests use one of the next methods.
     pub fn settings(&self) -> Settings {
         self.settings.get()
     }
@@ -136,26 +133,43 @@ impl Store {
         self.settings.for_evaluation()
     }
 
-    /// Returns whether the cluster serves its slots, as far as this replica has executed the log.
-    #[inline]
-    pub fn shard_state(&self) -> ShardState {
-        if self.settings.is_active() { ShardState::Active } else { self.settings().shard_state }
+    /// Returns the cluster's slots, as far as this replica has executed the log.
+    pub fn ownership(&self) -> Arc<Ownership> {
+        self.settings().ownership
     }
 
-    /// Checks that the state may be shown to a client. [`Store::execute`], [`Store::read_local`] and drafts do so
-    /// themselves. Code that answers a data request from [`Store::read`], a count or a pinned cut must call this.
+    /// Returns the [ownership](Store::ownership) if the cluster is a shard. Otherwise this takes no lock.
+    #[inline]
+    pub fn shard(&self) -> Option<Arc<Ownership>> {
+        self.settings.with_shard(Arc::clone)
+    }
+
+    /// Checks that the cluster [serves](Ownership::check) a command. Executions, local reads, drafts and pinned cuts do
+    /// so themselves.
     ///
     /// # Errors
-    /// [`CommandError::Inactive`] unless the cluster is active.
-    #[inline]
-    pub fn check_active(&self) -> Result<(), CommandError> {
-        if self.settings.is_active() { Ok(()) } else { Err(CommandError::Inactive) }
+    /// The command must fail with this error.
+    #[inline(always)]
+    pub fn check_served(&self, plan: &Plan) -> Result<(), CommandError> {
+        self.settings.with_shard(|shard| shard.check(plan)).unwrap_or(Ok(()))
     }
 
-    /// Takes the shard states that this replica has entered since the last call, in order. The first call includes that
-    /// of the startup checkpoint, unless it is active.
-    pub fn take_shard_states(&self) -> Vec<ShardState> {
-        std::mem::take(&mut self.shard_states.lock())
+    /// Checks that a key may be shown to a client. Code that answers from [`Store::read`] must call this before and after
+    /// it, because a move writes the keys of slots that are not served.
+    ///
+    /// # Errors
+    /// The request must fail with this error.
+    #[inline(always)]
+    pub fn check_readable(&self, key: Key<'_>) -> Result<(), CommandError> {
+        self.settings.with_shard(|shard| shard.check_key(key, Access::Read)).unwrap_or(Ok(()))
+    }
+
+    /// Drops the keys that the cluster may not sweep, because they are moving or belong to another shard.
+    pub(crate) fn retain_sweepable(&self, expired: &mut ExpiredKeys) {
+        let Some(shard) = self.shard() else { return };
+        for keys in [&mut expired.keys, &mut expired.hashes] {
+            keys.retain(|key| shard.check_key(key.as_key(), Access::Write).is_ok());
+        }
     }
 
     /// Sets the state's settings, for example to those of a donor's cut. No command may be in flight.
@@ -164,10 +178,9 @@ impl Store {
     /// Panics unless their version is [recorded](crate::engine::Engine::record_version) (U2).
     pub fn set_settings(&self, settings: Settings) {
         assert!(settings.version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
-        if self.settings.replace(settings).shard_state != settings.shard_state {
-            self.shard_states.lock().push(settings.shard_state);
-            // Blocked clients examine their keys again, and so learn of the change.
-            self.changes.record_all();
+        let ownership = Arc::clone(&settings.ownership);
+        if self.settings.replace(settings).ownership != ownership {
+            self.changes.record_ownership();
         }
     }
 
@@ -202,6 +215,7 @@ impl Store {
                 expired.keys.push(key);
             }
         }
+        self.retain_sweepable(&mut expired);
         Ok(expired)
     }
 
@@ -445,7 +459,7 @@ impl Store {
         }
         let replaced = self.layout.mark_referenced();
         self.layout.clear_cuts();
-        self.set_settings(manifest.settings);
+        self.set_settings(manifest.settings.clone());
         *self.place.checkpoint.lock() = Some(folder.to_path_buf());
         drop((no_cut, held, stripes));
         self.changes.record_all();

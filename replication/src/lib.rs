@@ -94,6 +94,7 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
+//! | [`moves`] | Moving slots between shards |
 //! | [`restore`] | Offline restore |
 //! | [`runtime`] | The threads that drive a node, and the handle that callers use |
 //! | [`log_reader`] | Reading the log back from the WAL |
@@ -115,6 +116,7 @@ mod core;
 #[cfg(test)]
 mod golden;
 pub mod log_reader;
+pub mod moves;
 pub mod node;
 pub mod parallelizer;
 pub mod paxos;

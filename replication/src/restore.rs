@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A salvage is a restore of a survivor or a backup that drops what is corrupt, and lists the keys that this affects.
-//! A restore as a shard turns a retired source into one part of its split. Any other keeps slots and shard state.
+//! A restored shard serves nothing until it has [asked the other shards](crate::moves) which slots have moved since.
 //!
 //! The old cluster may have handed out revisions that the source knows nothing about. The new one therefore continues a
 //! whole [`REVISION_STEP`] later, and a client's stale revision matches nothing that is written from then on.
@@ -32,7 +32,7 @@ use crate::runtime::is_unused_restore;
 use replay::Replay;
 use skink_engine::directory::{Directory, Stage};
 use skink_engine::engine::{
-    Engine, Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage, ShardEntry,
+    Engine, Interrupt, Lineage, RestoreError, RestoreInfo, RestoreOptions, RestoreSource, Rewrite, Salvage,
 };
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
@@ -75,8 +75,6 @@ pub struct Request<'a> {
     pub revision_steps: Option<NonZeroU32>,
     /// Whether to reset the ordered time.
     pub clock_reset: Option<ClockReset>,
-    /// The shard to restore; `None` to keep the source's slots and shard state.
-    pub shard: Option<ShardEntry>,
     /// How the files are created.
     pub options: RestoreOptions,
 }
@@ -180,12 +178,7 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
     let start = survivor.as_ref().map_or_else(|| Progress::at(source.manifest()), Survivor::progress);
     let now_ms = environment.clock.now_ms();
     let resets_clock = request.clock_reset.is_some_and(|reset| reset.changes(start.time_ms, now_ms));
-    // Only the replay tells whether a survivor is retired.
-    let shard = match request.shard {
-        Some(entry) if survivor.is_some() || entry.splits(source.manifest())? => Some(entry),
-        _ => None,
-    };
-    let is_sibling = is_restore_output && !resets_clock && shard.is_none();
+    let is_sibling = is_restore_output && !resets_clock;
     let revision_steps = request.revision_steps.map_or(u32::from(!is_sibling), NonZeroU32::get);
     let instance = advance(survivor.as_ref().map_or(start.instance, Survivor::highest), revision_steps)?;
 
@@ -202,13 +195,8 @@ pub fn restore(environment: &Environment, request: Request<'_>, interrupt: &Inte
         Ok((time_ms, start.ids.to_manifest()))
     };
     let (rewrite, has_changes) = (&mut rewrite as Rewrite<'_>, survivor.is_some() || request.clock_reset.is_some());
-    let lineage = match (request.scope, shard) {
-        (Scope::Salvage, None) => Lineage::Salvaged { instance, rewrite },
-        (Scope::Salvage, Some(_)) => {
-            let advice = "take a new backup of the retired cluster, or salvage without --shard and split the result";
-            return Err(Fault::Refused(format!("a salvage cannot split its source; {advice}")).into());
-        }
-        (_, Some(entry)) => Lineage::Shard { instance, rewrite, entry },
+    let lineage = match request.scope {
+        Scope::Salvage => Lineage::Salvaged { instance, rewrite },
         _ if revision_steps == 0 => Lineage::Sibling,
         _ => Lineage::NewCluster { instance, rewrite: has_changes.then_some(rewrite) },
     };
@@ -274,10 +262,7 @@ fn replay_history(
     };
     let log_file_len = request.options.log_file_len.or(history.format.map(|format| format.log_file_len));
     let options = RestoreOptions { log_file_len, is_on_demand: false };
-    let lineage = match request.shard {
-        Some(entry) => Lineage::Shard { instance, rewrite: &mut rewrite, entry },
-        None => Lineage::NewCluster { instance, rewrite: Some(&mut rewrite) },
-    };
+    let lineage = Lineage::NewCluster { instance, rewrite: Some(&mut rewrite) };
     let restored = source.restore(request.target, options, lineage, interrupt)?;
     let point = Some(point);
     Ok(Report { restored, checkpoint, revision_steps, replay: None, point, clock_reset, skips_later_writes: false })

@@ -84,11 +84,8 @@ pub struct SentinelConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sharding {
     /// The cluster is not a shard: it announces all slots, and refuses nothing.
-    AllSlots {
-        /// The [`ShardMap`] that tells where clients go after the cluster is split.
-        map: Option<PathBuf>,
-    },
-    /// The cluster is a shard.
+    AllSlots,
+    /// The cluster is a shard. If it has unsharded data, it becomes one with its first move.
     Shard {
         /// Its name in the map.
         name: String,
@@ -101,7 +98,7 @@ impl Sharding {
     /// Returns the shard's name.
     pub fn name(&self) -> Option<&str> {
         match self {
-            Sharding::AllSlots { .. } => None,
+            Sharding::AllSlots => None,
             Sharding::Shard { name, .. } => Some(name),
         }
     }
@@ -109,7 +106,7 @@ impl Sharding {
     /// Returns the path of the map.
     pub fn map(&self) -> Option<&Path> {
         match self {
-            Sharding::AllSlots { map } => map.as_deref(),
+            Sharding::AllSlots => None,
             Sharding::Shard { map, .. } => Some(map),
         }
     }

@@ -25,6 +25,8 @@ pub(crate) mod deliveries;
 mod dispatch;
 pub(crate) mod drain;
 mod handlers;
+mod hold;
+pub(crate) mod moves;
 mod pipeline;
 mod sentinel;
 mod session;
@@ -157,6 +159,7 @@ pub(crate) struct Connection {
     watches: Watches,
     scripts: ScriptCalls,
     blocking: Option<Box<Blocking>>,
+    holding: hold::Holding,
     consumer_updates: blocking::ConsumerUpdates,
     subscriptions: Subscriptions,
     tracking: Tracking,
@@ -189,6 +192,7 @@ impl Connection {
             watches: Watches::default(),
             scripts: ScriptCalls::default(),
             blocking: None,
+            holding: hold::Holding::default(),
             consumer_updates: blocking::ConsumerUpdates::default(),
             subscriptions: context.server.broker.subscriptions(client.id()),
             tracking: Tracking::new(Arc::clone(&context.server), Arc::clone(&client)),

@@ -24,10 +24,13 @@ use crate::history::{History, Monitor};
 use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
+use crate::proxy::errors::command_error_text;
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
+use skink_engine::command::CommandError;
+use skink_engine::key::slot::Slot;
 use skink_replication::runtime::Replica;
 use std::path::Path;
 use std::sync::Arc;
@@ -137,6 +140,15 @@ impl ServerContext {
     pub(crate) fn checked_role(&self) -> RedisRole {
         let sentinel = self.sentinel.as_ref().filter(|_| self.shards.is_none());
         sentinel.and_then(|it| it.followed_master(&self.replica)).map_or_else(|| self.role(), RedisRole::Replica)
+    }
+
+    /// Returns the error reply for a request that has passed the gate, but whose slot the shard has not served.
+    #[cold]
+    pub(crate) fn not_served(&self, slot: Slot) -> String {
+        match self.shards.as_ref().filter(|shards| shards.name().is_some()) {
+            Some(shards) => shards.repeat(slot).to_string(),
+            None => command_error_text(&CommandError::NotServed(slot)),
+        }
     }
 
     /// Returns the mode in `HELLO` and `INFO`.

@@ -44,6 +44,7 @@ pub use config::{
 };
 pub use discovery::shards::files::ShardFileError;
 pub use discovery::shards::link::ShardAccessError;
+pub use discovery::shards::report::{Member, ShardReport};
 pub use net::peer_tls::PeerCertificate;
 pub use net::tls::{Certificate, CertificateError};
 pub use net::trust::Trusted;

@@ -30,7 +30,7 @@ mod tests;
 pub use categories::{CATEGORIES, categories_of, is_in_category};
 pub use commands::acl::AclRequest;
 pub use commands::clients::{CLIENT_IDS_PER_REPLICA, ClientFilter, ClientType};
-pub use commands::cluster::ClusterQuery;
+pub use commands::cluster::{ClusterQuery, SlotRequest};
 pub use commands::function::{FunctionRequest, RestorePolicy};
 pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
 pub use commands::script::{ScriptName, ScriptRequest};

@@ -83,6 +83,9 @@ pub enum StartError {
     /// The ACL file or the password file cannot be used.
     #[error(transparent)]
     Users(#[from] UserFileError),
+    /// The data directory is a shard's, but the server was not started as one.
+    #[error("{0} holds a shard: start it with --shard NAME and --shard-map FILE")]
+    IsShard(std::path::PathBuf),
     /// The shard map, or a file for polling other shards, cannot be used.
     #[error(transparent)]
     ShardFile(#[from] ShardFileError),
@@ -223,7 +226,8 @@ pub fn start_reporting(
     let http = http.transpose()?;
     let mut replica_options = config.replica.clone();
     replica_options.engine = config.engine;
-    replica_options.shard = config.sharding.as_ref().and_then(Sharding::name).map(|name| shard_files.options(name));
+    let shard_name = config.sharding.as_ref().and_then(Sharding::name);
+    replica_options.engine.is_shard = shard_name.is_some();
     let advertised = config.advertised(address, sentinel_address);
     let has_failover = config.sentinel.is_some() || config.sharding.is_some();
     if let Some(tls) = tls.as_ref().filter(|_| has_failover) {
@@ -249,6 +253,9 @@ pub fn start_reporting(
         listener.map_err(StartError::Thread)?.close();
     }
     let mut replica = replica?;
+    if shard_name.is_none() && replica.engine().store().shard().is_some() {
+        return Err(StartError::IsShard(config.data));
+    }
     let request_clock = replica.request_clock();
     let replica = Arc::new(replica);
     // A replica that has just joined a cluster has that cluster's number of segments.
@@ -336,7 +343,6 @@ pub fn start_reporting(
         let builder = std::thread::Builder::new().name(format!("skink-io-{number}"));
         threads.push(builder.spawn(run).map_err(StartError::Thread)?);
     }
-    context.shards.iter().for_each(|shards| shards.wait_for_successors());
     if let Some((listener, sentinel)) = sentinel_listener.zip(context.sentinel.clone()) {
         listener.start(Arc::clone(&sentinel.admission), Some(sentinel), senders.clone()).map_err(StartError::Thread)?;
     }

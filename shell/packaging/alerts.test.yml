@@ -99,11 +99,13 @@ tests:
       - {series: 'skink_shard_unreachable{shard="a"}', values: 1x5}
       - {series: 'skink_shard_unreachable{shard="b"}', values: 0x5}
       - {series: 'skink_shard_map_stale', values: 1x5}
+      - {series: 'skink_slots_unassigned', values: 100x5}
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="SkinkShardOverlap"}', value: 1}
+          - {labels: '{alertname="SkinkSlotsUnassigned"}', value: 1}
           - {labels: '{alertname="SkinkShardUnreachable"}', value: 1}
           - {labels: '{alertname="SkinkShardMapStale"}', value: 1}
 

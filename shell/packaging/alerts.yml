@@ -189,8 +189,15 @@ groups:
         expr: skink_alarm{name="shard_overlap"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is active for slots that another shard serves."
-          description: Stop the cluster whose data is wrong, or correct the shard map.
+          summary: "{{ $labels.instance }} owns slots that another shard owns too."
+          description: Stop the shard whose data is out of date, and create it again with skink restore.
+      - alert: SkinkSlotsUnassigned
+        expr: skink_slots_unassigned > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no owner for {{ $value }} slots, so requests for them fail."
+          description: Restore the shard that had them, or run skink slots assign.
       - alert: SkinkShardUnreachable
         expr: skink_shard_unreachable == 1
         for: 2m
@@ -203,7 +210,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The shard map of {{ $labels.instance }} is invalid or out of date."
+          summary: "The shard map of {{ $labels.instance }} cannot be reloaded."
           description: See shard_map_error in INFO cluster.
       - alert: SkinkCertificateExpiring
         expr: skink_alarm{name="certificate_expiring"} == 1

@@ -7,6 +7,7 @@ mod access;
 mod collection;
 mod connector;
 mod decode;
+pub(crate) mod deployment;
 mod error;
 mod error_reply;
 pub(crate) mod info;
@@ -24,7 +25,7 @@ pub use collection::{Collection, elements_of};
 pub use connector::{ConnectArguments, Connector};
 pub use decode::{Budget, DecodeError};
 pub use error::ClientError;
-pub use error_reply::{ErrorCode, GenericError, without_code};
+pub use error_reply::{ErrorCode, GenericError, is_transient_for_slots, without_code};
 pub use reply::Reply;
 pub use servers::{RedisUrl, ServerList, parse_database};
 

@@ -9,7 +9,7 @@ pub(crate) mod manual;
 pub(crate) mod membership;
 pub(crate) mod restore;
 pub(crate) mod serve;
-pub(crate) mod split;
+pub(crate) mod slots;
 pub(crate) mod status;
 pub(crate) mod upgrade;
 pub(crate) mod verify;

@@ -63,7 +63,7 @@ fn main() -> ExitCode {
         Command::Status(arguments) => terminal::report::exit_code(commands::status::run(&arguments)),
         Command::Replica(arguments) => terminal::report::exit_code(commands::membership::run(&arguments)),
         Command::Upgrade(arguments) => terminal::report::exit_code(commands::upgrade::run(&arguments)),
-        Command::Split(arguments) => terminal::report::exit_code(commands::split::run(&arguments)),
+        Command::Slots(arguments) => terminal::report::exit_code(commands::slots::run(&arguments)),
         Command::Certs(arguments) => terminal::report::exit_code(certs::run(&arguments)),
         Command::Demo(arguments) => terminal::report::exit_code(commands::demo::run(&arguments)),
         Command::Completions { shell } => commands::manual::completions(shell),

@@ -271,6 +271,11 @@ impl Server {
         self.kill9();
     }
 
+    /// Adds options for the next start.
+    pub fn add_options(&mut self, options: &[&str]) {
+        self.options.extend(options.iter().map(ToString::to_string));
+    }
+
     /// Restarts an exited server, which may never get ready. Its address stays valid only if its options fix it.
     ///
     /// # Panics

@@ -1,9 +1,10 @@
-//! Backup repositories: folders that `skink backup` fills with the backups of one cluster.
+//! Backup repositories: folders that `skink backup` fills with the backups of one cluster, or of all shards.
 //!
 //! ```text
 //! SKINK-BACKUPS                      marks the folder as a repository; locked by the process that writes to it
 //! 000007-20270101T030000Z/           a backup: a checkpoint folder and its archive; shares files with its neighbours
 //! 000007-20270101T030000Z.in-use-ID  an on-demand restore still reads that backup
+//! SKINK-SHARDS, NAME/                the shards of the newest complete set, and a repository for each shard
 //! partial/                           the backup in progress; the next run resumes it
 //! ```
 //!
@@ -14,6 +15,7 @@ mod fetch;
 mod fetch_archive;
 mod names;
 mod readers;
+mod shards;
 
 #[cfg(test)]
 mod tests;
@@ -22,6 +24,7 @@ pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
 pub use fetch::Source;
 pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};
+pub use shards::shard_names;
 
 use super::encode_manifest;
 use super::source::check_manifest;
@@ -121,6 +124,21 @@ impl Repository {
         source: &mut S,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Added, S::Error> {
+        let added = self.stage(manifest, source, progress)?;
+        self.commit(&added)?;
+        Ok(added)
+    }
+
+    /// Does all of [`Repository::add`], except that the backup gets its name only from [`Repository::commit`].
+    ///
+    /// # Errors
+    /// Those of [`Repository::add`].
+    pub fn stage<S: Source>(
+        &self,
+        manifest: &Manifest,
+        source: &mut S,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Added, S::Error> {
         check_manifest(manifest, Path::new("the server's checkpoint"))?;
         let (disk, partial) = (self.disk(), self.root.join(PARTIAL));
         let (backups, mut damage) = (names::backups(disk, &self.root)?, Vec::new());
@@ -154,9 +172,17 @@ impl Repository {
         // The data files' directory entries must be durable before the manifest's.
         disk.sync_folder(&partial).map_err(Fault::sync(&partial))?;
         files::write_atomically(disk, &Manifest::path(&partial), &encode_manifest(disk, &partial, &manifest)?)?;
-        disk.rename(&partial, &added.folder).map_err(Fault::io("renaming", &partial))?;
-        disk.sync_folder(&self.root).map_err(Fault::sync(&self.root))?;
         Ok(added)
+    }
+
+    /// Makes the backup that was staged last the newest one.
+    ///
+    /// # Errors
+    /// Fails on an IO error.
+    pub fn commit(&self, staged: &Added) -> Result<(), Fault> {
+        let partial = self.root.join(PARTIAL);
+        self.disk().rename(&partial, &staged.folder).map_err(Fault::io("renaming", &partial))?;
+        self.disk().sync_folder(&self.root).map_err(Fault::sync(&self.root))
     }
 
     /// Returns the newest backup with an intact manifest, and adds the corruption of newer ones to `damage`.

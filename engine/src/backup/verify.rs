@@ -5,18 +5,18 @@ mod collections;
 use crate::backup::archive::{Span, Timeline};
 use crate::backup::lazy_restore::lazy_restore_of;
 use crate::checkpoint::held_instances;
-use crate::command::ShardState;
+use crate::command::Ownership;
 use crate::directory::catalog::Catalog;
 use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, Format, Stage, names, place};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
-use crate::key::slot::SlotSet;
 use crate::position::Instance;
 use crate::segment::{Place, check_image_against_records, check_image_file, check_segment_file};
 use crate::wal::{self, LogFiles, LogOptions};
 use collections::Collections;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The result of a verification.
 #[derive(Debug, Default)]
@@ -31,10 +31,8 @@ pub struct VerifyReport {
     pub backup_backed_files: usize,
     /// The number of keys in the newest checkpoint.
     pub keys: u64,
-    /// The slots, if it is a shard's.
-    pub slots: Option<SlotSet>,
-    /// Its part in a split.
-    pub shard_state: ShardState,
+    /// Its slots.
+    pub ownership: Arc<Ownership>,
     /// The number of WAL frames after the oldest checkpoint.
     pub log_frames: usize,
     /// The number of batches in the archive.
@@ -54,7 +52,7 @@ impl VerifyReport {
     }
 
     fn describe(&mut self, newest: &Manifest) {
-        (self.keys, self.slots, self.shard_state) = (newest.keys(), newest.shape.slots, newest.shard_state());
+        (self.keys, self.ownership) = (newest.keys(), Arc::clone(&newest.settings.ownership));
     }
 }
 

@@ -186,7 +186,7 @@ impl Checkpoints {
             segments: cut.segments.clone(),
             ordering: cut.ordering.clone(),
             images: BTreeSet::new(),
-            settings: cut.settings,
+            settings: cut.settings.clone(),
             last_message: self.store.last_message().min(cut.instance),
         };
         let previous = retention.newest_folder();

@@ -19,6 +19,7 @@ use super::family::hash::HashCommand;
 use super::family::hyperloglog::HyperLogLogCommand;
 use super::family::keyspace::KeyspaceCommand;
 use super::family::list::ListCommand;
+use super::family::migration::Page;
 use super::family::row::RowCommand;
 use super::family::set::SetCommand;
 use super::family::sort::SortCommand;
@@ -26,8 +27,8 @@ use super::family::sorted_set::SortedSetCommand;
 use super::family::stream::StreamCommand;
 use super::family::string::{Put, StringCommand};
 use super::notification::{Notifications, Publish};
+use super::ownership::OwnershipChange;
 use super::reply::{CommandError, Reply};
-use super::shard_state::ShardChange;
 use crate::key::{Key, Space};
 use crate::version::{ClusterVersion, Since};
 use bytes::Bytes;
@@ -87,10 +88,12 @@ pub enum Action {
     SetNotifications(Notifications),
     /// The command of a statement on one collection.
     Row(RowCommand),
-    /// Takes a step of a split: [`Reply::Written`]. It is never part of a transaction.
-    ChangeShard(ShardChange),
+    /// Takes a step of a move of slots: [`Reply::Written`]. It is never part of a transaction.
+    ChangeOwnership(Box<OwnershipChange>),
     /// A command on the serialized form of a value.
     Dump(DumpCommand),
+    /// Writes or deletes keys of slots that the shard does not own. It is never part of a transaction.
+    Migrate(Page),
 }
 
 /// Implements the conversion of each family's command into its variant of [`Action`].
@@ -124,6 +127,8 @@ into_action! {
     Apply(Apply),
     Dump(DumpCommand),
     Row(RowCommand),
+    ChangeOwnership(OwnershipChange),
+    Migrate(Page),
 }
 
 impl From<Put> for Action {
@@ -146,7 +151,7 @@ impl Action {
                 KeyspaceCommand::Rename { .. } | KeyspaceCommand::Copy { .. } | KeyspaceCommand::Move { .. }
             ),
             Action::HyperLogLog(_) | Action::Apply(_) => false,
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => false,
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => false,
             _ => true,
         }
     }
@@ -163,6 +168,7 @@ impl Action {
             Action::Hash(command) => command.describe(),
             Action::Row(command) => command.describe(),
             Action::Dump(command) => command.describe(),
+            Action::Migrate(page) => page.describe(),
             Action::List(command) => command.describe(),
             Action::Set(command) => command.describe(),
             Action::SortedSet(command) => command.describe(),
@@ -171,7 +177,7 @@ impl Action {
             Action::Stream(command) => command.describe(),
             Action::Publish(command) => command.describe(),
             Action::Delivery(command) => command.describe(),
-            Action::Apply(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => {
+            Action::Apply(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => {
                 Description::barrier(Since::Always)
             }
             Action::Finalize(version) => Description::barrier((*version).into()),
@@ -193,6 +199,7 @@ impl Action {
             Action::Hash(command) => command.evaluate(cx),
             Action::Row(command) => command.evaluate(cx),
             Action::Dump(command) => command.evaluate(cx),
+            Action::Migrate(page) => page.evaluate(cx),
             Action::List(command) => command.evaluate(cx),
             Action::Set(command) => command.evaluate(cx),
             Action::SortedSet(command) => command.evaluate(cx),
@@ -202,7 +209,7 @@ impl Action {
             Action::Publish(command) => command.evaluate(cx),
             Action::Delivery(command) => command.evaluate(cx),
             // The settings are not a record, so the store changes them itself.
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => {
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => {
                 Ok(Reply::Written(cx.context.revision))
             }
         }

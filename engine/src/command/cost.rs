@@ -241,7 +241,7 @@ impl CostModel {
 fn entries_per_element(action: &Action) -> Option<u64> {
     match action {
         Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::Keyspace(_) => None,
-        Action::Dump(_) => None,
+        Action::Dump(_) | Action::Migrate(_) => None,
         Action::SortedSet(_) | Action::Geo(_) => Some(2),
         _ => Some(1),
     }

@@ -14,7 +14,7 @@ pub(super) mod tree;
 pub(super) mod view;
 
 use super::encoding::shared;
-use super::notification::{EventClass, KeyEvent, Message, Publish};
+use super::notification::{EventClass, KeyEvent, Message, Notifications, Publish};
 use super::reply::sequence::{Item, Sequence};
 use super::reply::{CommandError, Reply};
 use super::settings::EvaluationSettings;
@@ -211,6 +211,19 @@ impl<'a> Evaluation<'a> {
     /// Like [`Evaluation::lookup`], but fails if the key holds another type.
     pub(super) fn typed(&self, name: &[u8], value_type: ValueType) -> Evaluated<Option<Stored<'a>>> {
         Ok(self.lookup(name)?.map(|stored| stored.of_type(value_type)).transpose()?)
+    }
+
+    /// Returns the revision that clients see for a version of a key.
+    #[inline]
+    pub(super) fn visible_revision(&self, name: &[u8], stored: Stored<'_>) -> Revision {
+        let shard = self.view.shard().filter(|_| self.database.is_database());
+        shard.map_or(stored.revision, |shard| shard.visible_revision(name, stored.revision))
+    }
+
+    /// Makes the command see and write records as they are stored: nothing has expired, and no change is announced.
+    pub(super) fn ignore_expiry_and_notifications(&mut self) {
+        self.context.now_ms = 0;
+        self.settings.notifications = Notifications::default();
     }
 
     /// Runs `then` with another database selected.

@@ -18,6 +18,7 @@ pub mod string;
 pub mod database;
 pub mod dump;
 pub mod keyspace;
+pub mod migration;
 pub(super) mod publish;
 pub(super) mod row;
 pub mod sort;

@@ -7,6 +7,8 @@
 //! A replica describes a command once, when it builds the plan. Every later stage reads the plan. A command that is
 //! replaced by another, such as a pop with redelivery, gets a new one.
 
+mod slots;
+
 use super::action::{Action, Command, Precondition, Transaction};
 use super::description::{Access, CostModel, Description, Footprint, Keys, Usage, WriteKind};
 use super::encoding::varint;

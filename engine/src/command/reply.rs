@@ -5,6 +5,7 @@ pub(super) mod sequence;
 use super::sizes::Limit;
 use crate::env::memory::OutOfMemory;
 use crate::key::ValueType;
+use crate::key::slot::Slot;
 use crate::position::Revision;
 use bytes::Bytes;
 use sequence::Sequence;
@@ -297,12 +298,21 @@ pub enum CommandError {
     /// A read or a draft does not fit in this replica's memory. An ordered write never has this error.
     #[error(transparent)]
     OutOfMemory(OutOfMemory),
-    /// The cluster is not [active](super::ShardState::Active).
+    /// The shard does not serve a slot, or has frozen it. The client should send the request again.
+    #[error("slot {0} is moving or belongs to another shard, so the request was not executed")]
+    NotServed(Slot),
+    /// The shard is [unconfirmed](super::Ownership::is_unconfirmed).
     #[error(
-        "this cluster serves no data, because it is retired for a split or is a new shard that is not activated yet; \
-         the request was not executed"
+        "this shard was restored, and serves no data until it has asked all other shards which slots have moved; \
+         start them, or correct the shard map"
     )]
-    Inactive,
+    Unconfirmed,
+    /// A flush or an upgrade during a move.
+    #[error(
+        "slots are moving to or from this shard, so nothing was changed; wait until the move has ended, or cancel it \
+         with `skink slots cancel`"
+    )]
+    SlotsAreMoving,
 }
 
 impl CommandError {
@@ -325,7 +335,8 @@ impl CommandError {
             CommandError::NoGroup(_) => "NOGROUP",
             CommandError::GroupExists => "BUSYGROUP",
             CommandError::TargetExists => "BUSYKEY",
-            CommandError::Inactive => "CLUSTERDOWN",
+            CommandError::NotServed(_) | CommandError::SlotsAreMoving => "TRYAGAIN",
+            CommandError::Unconfirmed => "CLUSTERDOWN",
             _ => "ERR",
         }
     }

@@ -4,23 +4,22 @@
 //! hand-off after the records that depend on it. The commands that change it conflict with all others.
 
 use super::notification::Notifications;
-use super::shard_state::{EndedSplits, ShardState};
+use super::ownership::Ownership;
 use crate::version::{AtomicVersion, ClusterVersion};
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 /// The replicated settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The cluster version.
     pub version: ClusterVersion,
     /// The keyspace notifications to publish.
     pub notifications: Notifications,
-    /// Whether the cluster serves its slots.
-    pub shard_state: ShardState,
-    /// The splits for which the cluster refuses to retire.
-    pub ended_splits: EndedSplits,
+    /// The cluster's slots.
+    pub ownership: Arc<Ownership>,
 }
 
 /// The settings that the evaluation of a command depends on.
@@ -35,16 +34,16 @@ pub struct EvaluationSettings {
 impl Settings {
     /// Returns the settings of a new cluster at this version.
     pub fn at(version: ClusterVersion) -> Settings {
-        Settings {
-            version,
-            notifications: Notifications::default(),
-            shard_state: ShardState::Active,
-            ended_splits: EndedSplits::default(),
-        }
+        Settings { version, notifications: Notifications::default(), ownership: Arc::default() }
     }
 
-    /// Returns the part that evaluation depends on.
-    pub fn for_evaluation(self) -> EvaluationSettings {
+    /// Returns the ownership if the cluster is a shard.
+    pub fn shard(&self) -> Option<Arc<Ownership>> {
+        self.ownership.is_shard().then(|| Arc::clone(&self.ownership))
+    }
+
+    /// Returns the part that every evaluation depends on.
+    pub fn for_evaluation(&self) -> EvaluationSettings {
         EvaluationSettings { version: self.version, notifications: self.notifications }
     }
 }
@@ -52,24 +51,24 @@ impl Settings {
 /// Settings that threads share. They change only while no command is in flight. What every command needs is also kept
 /// outside of the lock.
 pub(crate) struct AtomicSettings {
-    all: Mutex<Settings>,
+    all: RwLock<Settings>,
     version: AtomicVersion,
     notifications: AtomicU16,
-    is_active: AtomicBool,
+    is_shard: AtomicBool,
 }
 
 impl AtomicSettings {
     pub(crate) fn new(settings: Settings) -> AtomicSettings {
         AtomicSettings {
-            all: Mutex::new(settings),
             version: AtomicVersion::new(settings.version),
             notifications: AtomicU16::new(settings.notifications.0),
-            is_active: AtomicBool::new(settings.shard_state == ShardState::Active),
+            is_shard: AtomicBool::new(settings.ownership.is_shard()),
+            all: RwLock::new(settings),
         }
     }
 
     pub(crate) fn get(&self) -> Settings {
-        *self.all.lock()
+        self.all.read().clone()
     }
 
     #[inline]
@@ -78,17 +77,23 @@ impl AtomicSettings {
         EvaluationSettings { version: self.version.get(), notifications }
     }
 
-    #[inline]
-    pub(crate) fn is_active(&self) -> bool {
-        self.is_active.load(Ordering::Acquire)
+    /// Passes the ownership to `visit` if the cluster is a shard.
+    #[inline(always)]
+    pub(crate) fn with_shard<T>(&self, visit: impl FnOnce(&Arc<Ownership>) -> T) -> Option<T> {
+        self.is_shard.load(Ordering::Acquire).then(|| self.with_ownership(visit))
+    }
+
+    #[inline(never)]
+    fn with_ownership<T>(&self, visit: impl FnOnce(&Arc<Ownership>) -> T) -> T {
+        visit(&self.all.read().ownership)
     }
 
     /// Stores the settings, and returns the previous ones.
     pub(crate) fn replace(&self, settings: Settings) -> Settings {
-        let mut all = self.all.lock();
+        let mut all = self.all.write();
         self.version.set(settings.version);
         self.notifications.store(settings.notifications.0, Ordering::Release);
-        self.is_active.store(settings.shard_state == ShardState::Active, Ordering::Release);
+        self.is_shard.store(settings.ownership.is_shard(), Ordering::Release);
         std::mem::replace(&mut all, settings)
     }
 }

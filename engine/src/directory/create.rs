@@ -7,7 +7,7 @@
 //! Each step is durable before the next one starts, so FORMAT always tells whether the directory is complete.
 
 use super::{Directory, Format, Stage};
-use crate::command::{DEFAULT_MAX_VALUE_LEN, Settings};
+use crate::command::{DEFAULT_MAX_VALUE_LEN, Ownership, Settings};
 use crate::directory::manifest::{Manifest, Shape};
 use crate::env::{BLOCK, Environment};
 use crate::error::Fault;
@@ -41,8 +41,8 @@ pub struct EngineOptions {
     pub identity: Option<Identity>,
     /// The cluster version of the empty state: the one that the cluster was founded with.
     pub version: ClusterVersion,
-    /// The slots of a shard; `None` if the cluster is not one.
-    pub slots: Option<SlotSet>,
+    /// Whether the cluster starts as a shard without slots, instead of unsharded.
+    pub is_shard: bool,
 }
 
 /// Identifies a cluster. All its replicas share these values, which are part of their common [`Shape`].
@@ -62,7 +62,7 @@ impl Default for EngineOptions {
             max_value_len: DEFAULT_MAX_VALUE_LEN as u32,
             identity: None,
             version: ClusterVersion::supported(),
-            slots: None,
+            is_shard: false,
         }
     }
 }
@@ -96,8 +96,9 @@ pub(super) fn create(
         seed: identity.seed,
         hash_version: HASH_VERSION,
         max_value_len: options.max_value_len,
-        slots: options.slots,
     };
+    let ownership =
+        Arc::new(if options.is_shard { Ownership::of_shard(SlotSet::default()) } else { Ownership::default() });
     let manifest = Manifest {
         shape,
         instance: Instance::ZERO,
@@ -109,7 +110,7 @@ pub(super) fn create(
         segments: vec![SegmentCut::default(); usize::from(options.segments)],
         ordering: Vec::new(),
         images: BTreeSet::new(),
-        settings: Settings::at(options.version),
+        settings: Settings { ownership, ..Settings::at(options.version) },
         last_message: Instance::ZERO,
     };
     let (format, log_files, writer) =

@@ -3,12 +3,11 @@
 //! A checkpoint is a folder `checkpoints/<instance>/` with a `MANIFEST` file and hard links to the segment files and
 //! index images. Bytes of a segment file beyond the length in the manifest are not part of the checkpoint.
 
-use crate::command::{Settings, ShardState};
+use crate::command::Settings;
 use crate::env::Disk;
 use crate::error::{DecodeError, Fault};
 use crate::files::page;
 use crate::key::SegmentId;
-use crate::key::slot::SlotSet;
 use crate::position::{Instance, LogPosition};
 use crate::segment::SegmentCut;
 use serde::de::DeserializeOwned;
@@ -54,16 +53,13 @@ pub struct Shape {
     pub hash_version: u16,
     /// The maximum value length, in bytes. It affects command results, so all replicas must agree on it.
     pub max_value_len: u32,
-    /// The slots of a shard; `None` if the cluster is not one.
-    pub slots: Option<SlotSet>,
 }
 
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Shape { cluster, segments, seed, hash_version, max_value_len, slots } = self;
+        let Shape { cluster, segments, seed, hash_version, max_value_len } = self;
         write!(f, "cluster {cluster:016x}, {segments} segments, hash version {hash_version}, seed {seed:016x}, ")?;
-        write!(f, "values up to {max_value_len} bytes")?;
-        slots.map_or(Ok(()), |slots| write!(f, ", slots {slots}"))
+        write!(f, "values up to {max_value_len} bytes")
     }
 }
 
@@ -175,11 +171,6 @@ impl Manifest {
         Err(DecodeError::Invalid(problem))
     }
 
-    /// Returns the cluster's part in a split.
-    pub fn shard_state(&self) -> ShardState {
-        self.settings.shard_state
-    }
-
     /// Returns the segments that have a file, each with its cut.
     pub fn files(&self) -> impl Iterator<Item = (SegmentId, SegmentCut)> + '_ {
         let segments = self.segments.iter().enumerate().filter(|(_, cut)| cut.length > 0);
@@ -204,15 +195,15 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_ORDERING_LEN, Manifest, Settings, Shape, ShardState};
-    use crate::command::SplitId;
+    use super::{MAX_ORDERING_LEN, Manifest, Settings, Shape};
+    use crate::command::Ownership;
     use crate::position::{Instance, LogPosition};
     use crate::segment::SegmentCut;
     use crate::version::ClusterVersion;
 
     fn manifest(segments: u16, ordering: Vec<u8>) -> Manifest {
         Manifest {
-            shape: Shape { cluster: 1, segments: 2, seed: 3, hash_version: 1, max_value_len: 4, slots: None },
+            shape: Shape { cluster: 1, segments: 2, seed: 3, hash_version: 1, max_value_len: 4 },
             instance: Instance::ZERO,
             time_ms: 5,
             log_position: LogPosition::new(6),
@@ -230,9 +221,8 @@ mod tests {
     #[test]
     fn list_of_parts_is_optional_and_follows_the_fields() {
         let plain = manifest(2, Vec::new());
-        let shape = Shape { slots: "0-9".parse().ok(), ..plain.shape };
-        let settings = Settings { shard_state: ShardState::Pending(SplitId(5)), ..plain.settings };
-        check_list_of_parts(Manifest { shape, settings, ..plain.clone() });
+        let ownership = Ownership::of_shard("0-9".parse().unwrap()).into();
+        check_list_of_parts(Manifest { settings: Settings { ownership, ..plain.settings.clone() }, ..plain.clone() });
         check_list_of_parts(plain);
     }
 

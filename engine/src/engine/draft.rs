@@ -41,6 +41,9 @@ pub enum DraftError {
     /// It needs a key that a batch in flight may write. A new draft can succeed once that batch is executed.
     #[error("it must wait for a write in flight")]
     Conflict,
+    /// The shard does not [serve](crate::command::Ownership::check) a command (C2).
+    #[error(transparent)]
+    NotServed(CommandError),
     /// The state cannot be read. This proves corruption only if the log is still the one that the draft has assumed.
     #[error(transparent)]
     Fault(#[from] Fault),
@@ -240,7 +243,7 @@ impl Draft {
     /// Evaluates the next command, which may be a transaction only if it is read-only.
     ///
     /// # Errors
-    /// Fails at a limit, on a conflict or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
+    /// Fails at a limit, on a conflict, on a slot that is not served, or on a fault. Any other failure is a [`Reply::Failed`], and has no effect.
     pub fn evaluate(&mut self, command: &Command) -> Result<Reply, DraftError> {
         self.evaluate_plan(self.plan(command.clone()))
     }
@@ -256,9 +259,7 @@ impl Draft {
     /// Those of [`Draft::evaluate`].
     pub fn evaluate_plan(&mut self, plan: Plan) -> Result<Reply, DraftError> {
         let engine = upgrade(&self.engine)?;
-        if let Err(error) = engine.store.check_active() {
-            return Ok(Reply::Failed(error));
-        }
+        engine.store.check_served(&plan).map_err(DraftError::NotServed)?;
         self.check_conflicts(plan.footprint(), plan.hashes().map(|(hash, _)| hash))?;
         let Context { revision, now_ms, .. } = self.context();
         let evaluated = match plan.footprint() {
@@ -270,6 +271,9 @@ impl Draft {
             Footprint::Everything => self.steps.evaluate(&plan, &engine.store().pin(revision.instance(), now_ms)),
         };
         let (reply, is_write) = evaluated.map_err(|fault| engine.store().as_corruption(fault))?;
+        if let Reply::Failed(error @ CommandError::NotServed(_)) = reply {
+            return Err(DraftError::NotServed(error));
+        }
         let flush = if plan.footprint() == Footprint::Keys { None } else { plan.command().flush() };
         if is_write {
             self.size += plan.size();

@@ -12,21 +12,18 @@
 //! The new directory keeps the checkpoint's ordered time and deduplication window, and gets an empty WAL.
 
 mod salvage;
-mod split;
 
 pub use salvage::{Salvage, SalvageReport};
-pub use split::{ShardEntry, SplitReport};
 
 use super::Engine;
 use crate::backup::{BackupFolder, lazy_restore, repository};
-use crate::command::ShardState;
+use crate::command::{Ownership, Settings};
 use crate::directory::create::{check_log_file_len, complete, fitting_log_file_len, make};
 use crate::directory::manifest::{Manifest, ProxyPosition};
 use crate::directory::{Directory, Format, OpenDirectory, Stage, names};
 use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
-use crate::key::slot::SlotSet;
 use crate::key::{Key, KeyHash, SegmentId, Space};
 use crate::position::Instance;
 use crate::segment::{Place, SegmentCut, backup_backed_len, check_image_against_records};
@@ -66,12 +63,8 @@ pub struct RestoreInfo {
     pub unprotected: Option<Fault>,
     /// What a salvage has lost. It is empty after any other restore.
     pub salvage: SalvageReport,
-    /// The slots, if the result is a shard.
-    pub slots: Option<SlotSet>,
-    /// The result's part in a split.
-    pub shard_state: ShardState,
-    /// What was left to the other parts, if this restore has split its source.
-    pub split: Option<SplitReport>,
+    /// The result's slots.
+    pub ownership: Arc<Ownership>,
 }
 
 /// A failed restore.
@@ -132,16 +125,6 @@ pub enum Lineage<'a> {
         instance: Instance,
         /// Applied to the copy. It must not use revisions above `instance`.
         rewrite: Option<Rewrite<'a>>,
-    },
-    /// It starts a new cluster that is a shard. If the rewritten copy is retired, it becomes a part of that split.
-    /// It is never restored on demand.
-    Shard {
-        /// The new cluster continues after this instance, which is not below the checkpoint's.
-        instance: Instance,
-        /// Applied to the copy before it is split. It must not use revisions above `instance`.
-        rewrite: Rewrite<'a>,
-        /// The shard.
-        entry: ShardEntry,
     },
     /// It starts a new cluster with what is left of a source that may be corrupt. It is never restored on demand.
     Salvaged {
@@ -225,9 +208,6 @@ impl RestoreSource {
         let environment = &self.environment;
         match lineage {
             Lineage::Salvaged { .. } => assert!(!options.is_on_demand, "a salvage copies all segments"),
-            Lineage::Shard { .. } if options.is_on_demand => {
-                return Err(Fault::Refused("a split reads all keys, so it cannot be restored on demand".into()).into());
-            }
             _ => self.files.check_lengths(&self.manifest)?,
         }
         if options.is_on_demand {
@@ -265,22 +245,22 @@ impl RestoreSource {
         check_disk_space(environment, directory.root(), &self.manifest, log_files * log_file_len)?;
         // The old cluster's members and ballots do not apply to the new one.
         let mut manifest = Manifest { ordering: Vec::new(), ..self.manifest.clone() };
-        let (instance, rewrite, mut salvage, shard) = match lineage {
-            Lineage::Sibling => (None, None, None, None),
-            Lineage::NewCluster { instance, rewrite } => (Some(instance), rewrite, None, None),
-            Lineage::Shard { instance, rewrite, entry } => {
-                manifest.shape.slots = Some(entry.slots);
-                (Some(instance), Some(rewrite), None, Some(entry))
-            }
+        let (instance, rewrite, mut salvage) = match lineage {
+            Lineage::Sibling => (None, None, None),
+            Lineage::NewCluster { instance, rewrite } => (Some(instance), rewrite, None),
             Lineage::Salvaged { instance, rewrite } => {
                 let salvage = Salvage::new(environment, self.directory.as_ref(), &manifest, directory, interrupt);
-                (Some(instance), Some(rewrite), Some(salvage), None)
+                (Some(instance), Some(rewrite), Some(salvage))
             }
         };
         if let Some(instance) = instance {
             assert!(instance >= manifest.instance, "a restore never lowers revisions");
             manifest.instance = instance;
             manifest.shape.cluster = cluster_number(&manifest);
+            // A rewrite may replay a log, which needs the ownership as it was.
+            if rewrite.is_none() {
+                manifest.settings.ownership = Arc::new(manifest.settings.ownership.restored());
+            }
         }
         let (mut result, mut corrupt_images, mut losses) = (manifest.clone(), Vec::new(), SalvageReport::default());
         let fill = |folder: &Path, copy: &mut Manifest| match is_on_demand {
@@ -288,18 +268,11 @@ impl RestoreSource {
             false => self.copy_files(folder, copy, salvage.as_mut(), interrupt).map(|damaged| corrupt_images = damaged),
         };
         let (format, log_files, _) = make(environment, directory, Stage::BeingRestored, log_file_len, manifest, fill)?;
-        let mut split = None;
         if let Some(rewrite) = rewrite {
             let (environment, directory) = (environment.clone(), directory.clone());
             let data = OpenDirectory::new(environment, directory, format, log_files);
             result = match &mut salvage {
-                None => apply(data, &mut |engine, _| {
-                    let progress = rewrite(engine, None)?;
-                    if let Some(entry) = shard {
-                        split = split::keep_part(engine, entry, self.manifest.shape.slots, &result, interrupt)?;
-                    }
-                    Ok(progress)
-                })?,
+                None => apply(data, rewrite)?,
                 Some(salvage) => apply(data, &mut |engine, _| {
                     salvage.mend(engine, self.manifest.instance.revision(0))?;
                     let progress = rewrite(engine, Some(salvage))?;
@@ -323,9 +296,7 @@ impl RestoreSource {
             corrupt_images,
             unprotected: unprotected.and_then(Result::err),
             salvage: losses,
-            slots: result.shape.slots,
-            shard_state: result.shard_state(),
-            split,
+            ownership: result.settings.ownership,
         })
     }
 
@@ -401,6 +372,8 @@ fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
     opened.check_complete()?;
     let engine = Arc::new(engine);
     let (time_ms, proxies) = rewrite(&engine, None)?;
+    let settings = engine.store().settings();
+    engine.store().set_settings(Settings { ownership: Arc::new(settings.ownership.restored()), ..settings });
     engine.checkpoints().images().refresh_images(UNINDEXED_TAIL)?;
     let cut = engine.checkpoints().cut(
         opened.manifest.instance,
@@ -414,12 +387,10 @@ fn apply(data: OpenDirectory, rewrite: Rewrite<'_>) -> Result<Manifest, Fault> {
 }
 
 /// The number of the new cluster: different from the old one, and equal for all restores of the same state to the same
-/// instance with the same slots.
+/// instance.
 fn cluster_number(manifest: &Manifest) -> u64 {
     let parts = [manifest.shape.cluster, manifest.instance.get(), manifest.digest()].map(u64::to_le_bytes);
-    let slots = manifest.shape.slots.map(String::from).unwrap_or_default();
-    let bytes = [parts.as_flattened(), slots.as_bytes()].concat();
-    KeyHash::of(Key::new(Space::DEFAULT, &bytes), manifest.shape.seed).get()
+    KeyHash::of(Key::new(Space::DEFAULT, parts.as_flattened()), manifest.shape.seed).get()
 }
 
 /// Locks the target, creating it if necessary, and erases what a killed restore left in it.

@@ -6,9 +6,6 @@ use std::fmt;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// The most ranges that one shard's slots may consist of.
-const MAX_RANGES: usize = 16;
-
 /// A hash slot, from 0 to 16383.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
@@ -76,6 +73,11 @@ pub struct SlotRange {
 }
 
 impl SlotRange {
+    /// Returns the slots, in ascending order.
+    pub fn iter(self) -> impl DoubleEndedIterator<Item = Slot> {
+        (self.first.0..=self.last.0).map(Slot)
+    }
+
     /// Returns the longest ranges that the slots form. They must be in ascending order.
     pub fn covering(slots: impl IntoIterator<Item = Slot>) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::new();
@@ -95,16 +97,13 @@ impl fmt::Display for SlotRange {
     }
 }
 
-/// The slots of one shard: 1 to 16 ranges. It is written and serialized as text, such as `0-4095,5000`.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// Any number of slots. It is written and serialized as text, such as `0-4095,5000`, which is empty for no slots.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SlotSet {
-    /// In ascending order, with gaps between them. The unused ones are [`UNUSED`], so equal sets compare equal.
-    ranges: [SlotRange; MAX_RANGES],
-    len: u8,
+    /// In ascending order, with gaps between them.
+    ranges: Vec<SlotRange>,
 }
-
-const UNUSED: SlotRange = SlotRange { first: Slot(0), last: Slot(0) };
 
 /// Why a text is not a [`SlotSet`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -115,42 +114,82 @@ pub enum InvalidSlots {
     /// Two ranges overlap.
     #[error("slot {0} is listed twice")]
     Repeated(Slot),
-    /// The slots are too scattered.
-    #[error("a shard's slots may form at most {MAX_RANGES} ranges; give it longer ranges")]
-    TooManyRanges,
 }
 
 impl SlotSet {
-    /// All slots.
-    pub const ALL: SlotSet = {
-        let mut ranges = [UNUSED; MAX_RANGES];
-        ranges[0].last = Slot(Slot::COUNT - 1);
-        SlotSet { ranges, len: 1 }
-    };
+    /// Returns all slots.
+    pub fn all() -> SlotSet {
+        SlotSet { ranges: vec![SlotRange { first: Slot(0), last: Slot(Slot::COUNT - 1) }] }
+    }
+
+    fn matching(is_member: impl Fn(Slot) -> bool) -> SlotSet {
+        SlotSet { ranges: SlotRange::covering(Slot::all().filter(|slot| is_member(*slot))) }
+    }
 
     /// Returns the ranges, in ascending order.
     pub fn ranges(&self) -> &[SlotRange] {
-        &self.ranges[..usize::from(self.len)]
+        &self.ranges
     }
 
     /// Returns the slots, in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = Slot> {
-        self.ranges().iter().flat_map(|range| (range.first.0..=range.last.0).map(Slot))
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Slot> {
+        self.ranges.iter().flat_map(|range| range.iter())
+    }
+
+    /// Returns the number of slots.
+    pub fn len(&self) -> usize {
+        self.ranges.iter().map(|range| usize::from(range.last.0 - range.first.0) + 1).sum()
+    }
+
+    /// Returns whether the set has no slots.
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// Returns the first range that ends at or after a slot.
+    #[inline]
+    fn range_from(&self, slot: Slot) -> Option<&SlotRange> {
+        self.ranges.get(self.ranges.partition_point(|range| range.last < slot))
     }
 
     /// Returns whether the set has this slot.
+    #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
-        self.ranges().iter().any(|range| range.first <= slot && slot <= range.last)
+        self.range_from(slot).is_some_and(|range| range.first <= slot)
     }
 
     /// Returns whether the set has all slots of `other`.
     pub fn includes(&self, other: &SlotSet) -> bool {
-        other.iter().all(|slot| self.contains(slot))
+        let has = |it: &SlotRange| self.range_from(it.last).is_some_and(|own| own.first <= it.first);
+        other.ranges.iter().all(has)
     }
 
     /// Returns whether the sets have a slot in common.
     pub fn overlaps(&self, other: &SlotSet) -> bool {
-        self.ranges().iter().any(|a| other.ranges().iter().any(|b| a.first <= b.last && b.first <= a.last))
+        other.ranges.iter().any(|it| self.range_from(it.first).is_some_and(|own| own.first <= it.last))
+    }
+
+    /// Returns the slots that are in either set.
+    pub fn union(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::matching(|slot| self.contains(slot) || other.contains(slot))
+    }
+
+    /// Returns the slots that are in both sets.
+    pub fn intersection(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::matching(|slot| self.contains(slot) && other.contains(slot))
+    }
+
+    /// Returns the slots that are not in `other`.
+    pub fn without(&self, other: &SlotSet) -> SlotSet {
+        SlotSet::matching(|slot| self.contains(slot) && !other.contains(slot))
+    }
+}
+
+impl FromIterator<Slot> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> SlotSet {
+        let mut is_listed = vec![false; Slot::COUNT.into()];
+        slots.into_iter().for_each(|slot| is_listed[usize::from(slot.0)] = true);
+        SlotSet::matching(|slot| is_listed[usize::from(slot.0)])
     }
 }
 
@@ -158,22 +197,26 @@ impl FromStr for SlotSet {
     type Err = InvalidSlots;
 
     fn from_str(text: &str) -> Result<SlotSet, InvalidSlots> {
+        if text.is_empty() {
+            return Ok(SlotSet::default());
+        }
         let slot = |number: &str| Slot::new(number.trim().parse().ok()?);
-        let mut is_listed = vec![false; Slot::COUNT.into()];
-        for element in text.split(',') {
+        let parse = |element: &str| {
             let (first, last) = element.split_once('-').unwrap_or((element, element));
             let range = slot(first).zip(slot(last)).filter(|(first, last)| first <= last);
-            let (first, last) = range.ok_or_else(|| InvalidSlots::Range(element.trim().into()))?;
-            for number in first.0..=last.0 {
-                if std::mem::replace(&mut is_listed[usize::from(number)], true) {
-                    return Err(InvalidSlots::Repeated(Slot(number)));
-                }
+            range.ok_or_else(|| InvalidSlots::Range(element.trim().into()))
+        };
+        let mut listed = text.split(',').map(parse).collect::<Result<Vec<_>, _>>()?;
+        listed.sort_unstable();
+        let mut ranges: Vec<SlotRange> = Vec::new();
+        for (first, last) in listed {
+            match ranges.last_mut() {
+                Some(range) if first <= range.last => return Err(InvalidSlots::Repeated(first)),
+                Some(range) if first.0 == range.last.0 + 1 => range.last = last,
+                _ => ranges.push(SlotRange { first, last }),
             }
         }
-        let listed = SlotRange::covering(Slot::all().filter(|slot| is_listed[usize::from(slot.0)]));
-        let mut ranges = [UNUSED; MAX_RANGES];
-        ranges.get_mut(..listed.len()).ok_or(InvalidSlots::TooManyRanges)?.copy_from_slice(&listed);
-        Ok(SlotSet { ranges, len: listed.len() as u8 })
+        Ok(SlotSet { ranges })
     }
 }
 
@@ -226,19 +269,26 @@ mod tests {
     #[test]
     fn sets_are_normalized() {
         assert_eq!(set("9, 3-5,0 - 2").to_string(), "0-5,9");
-        assert_eq!(set("8192-16383,0-8191"), SlotSet::ALL);
+        assert_eq!(set("8192-16383,0-8191"), SlotSet::all());
         assert!(set("0-5,9").includes(&set("2,9")) && !set("0-5,9").includes(&set("5-6")));
         assert!(set("0-5,9").overlaps(&set("7-9")) && !set("0-5,9").overlaps(&set("6-8,10")));
     }
 
     #[test]
+    fn sets_are_combined() {
+        let (one, other) = (set("0-5,9,16383"), set("4-8,16383"));
+        assert_eq!(one.union(&other), set("0-9,16383"));
+        assert_eq!(one.intersection(&other), set("4-5,16383"));
+        assert_eq!(one.without(&other), set("0-3,9"));
+        assert_eq!((one.len(), one.without(&one), one.iter().rev().collect()), (8, set(""), one.clone()));
+        assert!(one.includes(&set("")) && !one.overlaps(&set("")) && !set("0-5,7-9").includes(&set("0-9")));
+    }
+
+    #[test]
     fn invalid_sets_are_rejected() {
-        for text in ["", "16384", "5-4", "-1", "1-", "a", "1-2-3"] {
+        for text in ["16384", "5-4", "-1", "1-", "a", "1-2-3"] {
             assert_eq!(text.parse::<SlotSet>(), Err(InvalidSlots::Range(text.into())));
         }
         assert_eq!("0-5,5-9".parse::<SlotSet>(), Err(InvalidSlots::Repeated(Slot(5))));
-        let scattered = |count: u16| (0..count).map(|it| (2 * it).to_string()).collect::<Vec<_>>().join(",");
-        assert_eq!(set(&scattered(16)).ranges().len(), 16);
-        assert_eq!(scattered(17).parse::<SlotSet>(), Err(InvalidSlots::TooManyRanges));
     }
 }

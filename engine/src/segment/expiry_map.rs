@@ -53,6 +53,12 @@ impl ExpiredKeys {
         self.keys.len() + self.hashes.len()
     }
 
+    pub(crate) fn append(&mut self, other: ExpiredKeys) {
+        self.keys.extend(other.keys);
+        self.hashes.extend(other.hashes);
+        self.records_read += other.records_read;
+    }
+
     /// Returns the commands that remove them, and some of the expired fields. Each has one key, so that executing it
     /// out of order does not depend on other keys. They may be lost, delayed or repeated.
     pub fn into_sweeps(self) -> Vec<Command> {

@@ -1,18 +1,23 @@
 //! The change feed: tells one reader which of the keys that it watches may have changed. Another reader can get a log
-//! of all changes.
+//! of all changes, and a move of slots gets the names of the changed keys in those.
 //!
 //! It reports effects, so a write that changes nothing, such as a pop from an empty list, wakes nobody.
 
+use crate::command::family::migration::ChangedKeys;
+use crate::key::slot::{Slot, SlotSet};
 use crate::key::{KeyBuf, Space};
-use crate::position::Revision;
+use crate::position::{Instance, Revision};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 /// The bytes of unread changes beyond which the log only says that everything may have changed.
 const MAX_LOG_LEN: usize = 16 << 20;
+/// The same for the changes in moving slots. The move then compares all keys.
+const MAX_SLOT_CHANGES_LEN: usize = 32 << 20;
 /// The bytes that a change takes in the log besides its name.
 const CHANGE_OVERHEAD: usize = 64;
 
@@ -47,11 +52,77 @@ struct State {
     log: Option<ChangeLog>,
     log_len: usize,
     log_reader: Option<Waker>,
+    /// One for each [`SlotWatch`], by its number.
+    slot_changes: BTreeMap<u64, SlotChanges>,
+    /// Those who wait for the next change of the ownership.
+    ownership_readers: Vec<Waker>,
+}
+
+/// The keys of some slots that have changed.
+struct SlotChanges {
+    slots: SlotSet,
+    /// The instance of each key's last change.
+    keys: BTreeMap<Bytes, Instance>,
+    len: usize,
+    /// The highest instance at which a key may have changed without being listed.
+    unlisted_until: Option<Instance>,
+}
+
+impl SlotChanges {
+    fn record(&mut self, name: &[u8], instance: Instance) {
+        if !self.slots.contains(Slot::of(name)) {
+            return;
+        }
+        if let Some(last) = self.keys.get_mut(name) {
+            *last = instance.max(*last);
+        } else if self.len < MAX_SLOT_CHANGES_LEN {
+            self.len += name.len() + CHANGE_OVERHEAD;
+            self.keys.insert(Bytes::copy_from_slice(name), instance);
+        } else {
+            self.unlisted_until = self.unlisted_until.max(Some(instance));
+        }
+    }
+}
+
+/// Collects the changes to the keys of some slots, until it is dropped.
+pub struct SlotWatch {
+    feed: Arc<ChangeFeed>,
+    number: u64,
+}
+
+impl SlotWatch {
+    /// Returns the keys that may differ between the state at `instance` and that at the instance of the previous call.
+    /// This replica must have executed `instance`. The first call needs a state from after the start of the watch.
+    pub fn take_until(&self, instance: Instance) -> ChangedKeys {
+        let mut state = self.feed.state.lock();
+        let Some(changes) = state.slot_changes.get_mut(&self.number) else { unreachable!("only dropping removes it") };
+        let (keys, unlisted_until) = (std::mem::take(&mut changes.keys), changes.unlisted_until);
+        changes.len = 0;
+        // What has changed after the instance may differ in the next state too.
+        changes.unlisted_until = unlisted_until.filter(|until| *until > instance);
+        keys.iter().filter(|(_, last)| **last > instance).for_each(|(name, last)| changes.record(name, *last));
+        if unlisted_until.is_some() { ChangedKeys::All } else { ChangedKeys::Listed(keys.into_keys().collect()) }
+    }
+}
+
+impl Drop for SlotWatch {
+    fn drop(&mut self) {
+        let mut state = self.feed.state.lock();
+        let changes = state.slot_changes.remove(&self.number);
+        self.feed.is_active.store(state.is_active(), Ordering::Relaxed);
+        drop((state, changes));
+    }
 }
 
 impl State {
     fn is_active(&self) -> bool {
-        !self.watched.is_empty() || self.log.is_some()
+        !self.watched.is_empty() || self.log.is_some() || !self.slot_changes.is_empty()
+    }
+
+    fn invalidate_readers(&mut self) {
+        self.has_all_changed = true;
+        self.log(None);
+        self.reader.take().into_iter().for_each(Waker::wake);
     }
 
     /// Adds the change of a key to the log, or with `None`, that of all keys.
@@ -123,6 +194,23 @@ impl ChangeFeed {
         Poll::Pending
     }
 
+    /// Starts collecting the changes in some slots.
+    pub fn watch_slots(self: &Arc<Self>, slots: SlotSet) -> SlotWatch {
+        let mut state = self.state.lock();
+        let number = state.slot_changes.last_key_value().map_or(0, |(number, _)| number + 1);
+        state.slot_changes.insert(number, SlotChanges { slots, keys: BTreeMap::new(), len: 0, unlisted_until: None });
+        self.is_active.store(true, Ordering::Relaxed);
+        SlotWatch { feed: Arc::clone(self), number }
+    }
+
+    /// Wakes a task at the next change of the ownership. Read the ownership after this call.
+    pub fn wake_at_ownership_change(&self, cx: &Context<'_>) {
+        let readers = &mut self.state.lock().ownership_readers;
+        if !readers.iter().any(|reader| reader.will_wake(cx.waker())) {
+            readers.push(cx.waker().clone());
+        }
+    }
+
     /// Records that a key has changed. While nobody reads the feed, this costs one load.
     #[inline]
     pub fn record(&self, key: &KeyBuf, revision: Revision) {
@@ -141,6 +229,7 @@ impl ChangeFeed {
     fn record_for_readers(&self, key: &KeyBuf, revision: Revision) {
         let state = &mut *self.state.lock();
         state.log(Some((&key.name, revision)));
+        state.slot_changes.values_mut().for_each(|changes| changes.record(&key.name, revision.instance()));
         if let Some(key) = state.watched.get(key) {
             state.changed.insert(key.clone());
             state.reader.take().into_iter().for_each(Waker::wake);
@@ -150,8 +239,14 @@ impl ChangeFeed {
     /// Records that any key may have changed.
     pub fn record_all(&self) {
         let mut state = self.state.lock();
-        state.has_all_changed = true;
-        state.log(None);
-        state.reader.take().into_iter().for_each(Waker::wake);
+        state.slot_changes.values_mut().for_each(|changes| changes.unlisted_until = Some(Instance::MAX));
+        state.invalidate_readers();
+    }
+
+    /// Records that the ownership has changed. Blocked clients then examine their keys again, and caches are dropped.
+    pub(super) fn record_ownership(&self) {
+        let mut state = self.state.lock();
+        state.ownership_readers.drain(..).for_each(Waker::wake);
+        state.invalidate_readers();
     }
 }

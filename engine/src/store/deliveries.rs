@@ -5,7 +5,7 @@ use super::Store;
 use crate::command::family::delivery::{DeliveryRecord, DeliverySlot};
 use crate::command::{Command, DeliveryCommand, Order, Range};
 use crate::error::Fault;
-use crate::key::Space;
+use crate::key::{KeyBuf, Space};
 use crate::position::Revision;
 use crate::segment::Kind;
 
@@ -43,6 +43,15 @@ impl Store {
             }
         }
         Ok(found)
+    }
+
+    /// Like [`Store::open_deliveries`], with the key of each one's list.
+    pub fn deliveries_with_lists(&self) -> Result<Vec<(OpenDelivery, KeyBuf)>, Fault> {
+        let with_list = |open: OpenDelivery| {
+            let record = self.read(open.slot.key(), 0, |record| DeliveryRecord::decode(record?.value));
+            record.map(|record| record.map(|record| (open, KeyBuf::new(record.database, record.key)))).transpose()
+        };
+        self.open_deliveries()?.into_iter().filter_map(with_list).collect()
     }
 
     /// Returns the command that pushes a delivery's element back to its list, or `None` if it is no longer open. The

@@ -89,7 +89,7 @@ impl Store {
         let is_plain = plan.is_blind()
             && plan.size() <= SHORT_PUT_LEN.min(max_value_len)
             && plan.command().max_written.is_none()
-            && self.settings.is_active()
+            && self.check_served(plan).is_ok()
             && !self.evaluation_settings().notifications.are_on()
             && self.is_in_order(revision);
         let (true, Some(PlannedKey { key, hash, .. })) = (is_plain, plan.keys().next()) else { return Ok(false) };
@@ -107,14 +107,14 @@ impl Store {
 
     fn execute_in_general(&self, plan: &Plan, context: Context) -> Result<Reply, Fault> {
         let command = plan.command();
-        if !self.settings.is_active() && command.is_data_request() {
-            return Ok(Reply::Failed(CommandError::Inactive));
+        if let Err(error) = self.check_served(plan) {
+            return Ok(Reply::Failed(error));
         }
         if let Action::Database(DatabaseCommand::Count) = command.action {
             return Ok(Reply::Integer(i64::try_from(self.key_count_in(command.database)).unwrap_or(i64::MAX)));
         }
         if command.action.is_on_settings() {
-            return self.change_settings(&command.action, context.revision);
+            return self.change_settings(&command.action, context);
         }
         if let Action::Apply(apply) = &command.action {
             return self.execute_large_call(apply, context);
@@ -144,14 +144,14 @@ impl Store {
     }
 
     #[cold]
-    fn change_settings(&self, action: &Action, revision: Revision) -> Result<Reply, Fault> {
-        let settings = match self.settings().after(action) {
+    fn change_settings(&self, action: &Action, context: Context) -> Result<Reply, Fault> {
+        let settings = match self.settings().after(action, context, |database| self.key_count_in(database) > 0) {
             Ok(settings) => settings,
             Err(error) => return Ok(Reply::Failed(error)),
         };
         self.data.record_version(settings.version)?;
         self.set_settings(settings);
-        Ok(Reply::Written(revision))
+        Ok(Reply::Written(context.revision))
     }
 
     /// Tries the ways of evaluating a command that need no private trees: `in_place` on resident ones, and `locked` on
@@ -313,9 +313,16 @@ impl Store {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_plan(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        if let Err(error) = self.check_active() {
+        if let Err(error) = self.check_served(plan) {
             return Ok(Some(Reply::Failed(error)));
         }
+        let reply = self.read_served(plan, time)?;
+        // The keys may have moved away and been deleted meanwhile.
+        Ok(self.check_served(plan).map_or_else(|error| Some(Reply::Failed(error)), |()| reply))
+    }
+
+    #[inline(always)]
+    fn read_served(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
         let in_place = || Ok(self.read_in_place(plan, time)?.map(Some));
         let locked = || read_local(plan, &self.lock_for(plan)?, time, max_value_len, None);

@@ -12,6 +12,7 @@
 use super::Store;
 use super::resident::{Resident, StripeGuard};
 use super::snapshot::Snapshot;
+use crate::command::Ownership;
 use crate::command::{
     Context, Effect, EvaluationSettings, Footprint, Loan, LoanState, Order, Plan, PlannedKey, PrivateTrees, Range,
     ReadTime, Reply, Stored, View, Walk, evaluate_in_place, read_in_place,
@@ -20,6 +21,7 @@ use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space};
 use crate::position::Revision;
 use smallvec::SmallVec;
+use std::sync::Arc;
 
 /// The most keys of a command that executes in place.
 const MAX_KEYS: usize = 32;
@@ -203,6 +205,10 @@ impl View for LendingView<'_, '_> {
     #[inline]
     fn settings(&self) -> EvaluationSettings {
         self.records.settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.records.shard()
     }
 
     fn note_expired(&self, key: Key<'_>) {

@@ -2,6 +2,7 @@
 
 use super::Store;
 use super::view;
+use crate::command::Ownership;
 use crate::command::{Command, EvaluationSettings, Order, Plan, Range, Reply};
 use crate::command::{Context, ReadTime, Stored, View, Walk, evaluate, read_large, read_local};
 use crate::error::Fault;
@@ -123,6 +124,7 @@ pub struct PinnedCut {
     instance: Instance,
     now_ms: u64,
     segments: Arc<[SegmentCut]>,
+    ownership: Arc<Ownership>,
     is_long_lived: bool,
     /// Whether it was pinned during a hand-off, so that nodes may be missing.
     is_partial: bool,
@@ -152,6 +154,7 @@ impl PinnedCut {
             instance,
             now_ms,
             segments,
+            ownership: store.ownership(),
             is_long_lived,
             is_partial: store.is_adopting(),
             corrupt,
@@ -169,6 +172,12 @@ impl PinnedCut {
         self.instance
     }
 
+    /// Returns the cluster's slots at the cut. Code that shows a client the result of [`PinnedCut::read_key`] or of a
+    /// [`View`] method must check them itself.
+    pub fn ownership(&self) -> &Arc<Ownership> {
+        &self.ownership
+    }
+
     /// Executes a read-only command on the pinned state.
     ///
     /// # Errors
@@ -182,8 +191,11 @@ impl PinnedCut {
             now_ms: self.now_ms,
             max_value_len: self.store.data.format.shape.max_value_len as usize,
         };
-        let outcome =
-            evaluate(&self.store.plan(command.clone()), self, context).map_err(|fault| self.classify(fault))?;
+        let plan = self.store.plan(command.clone());
+        if let Err(error) = self.ownership.check(&plan) {
+            return Ok(Reply::Failed(error));
+        }
+        let outcome = evaluate(&plan, self, context).map_err(|fault| self.classify(fault))?;
         assert!(outcome.effects.is_empty(), "a pinned cut is read-only");
         Ok(outcome.reply)
     }
@@ -197,14 +209,12 @@ impl PinnedCut {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_local(&self, command: &Command, time: ReadTime) -> Result<Option<Reply>, Fault> {
-        read_local(
-            &self.store.plan(command.clone()),
-            self,
-            time,
-            self.store.data.format.shape.max_value_len as usize,
-            None,
-        )
-        .map_err(|fault| self.classify(fault))
+        let plan = self.store.plan(command.clone());
+        if let Err(error) = self.ownership.check(&plan) {
+            return Ok(Some(Reply::Failed(error)));
+        }
+        read_local(&plan, self, time, self.store.data.format.shape.max_value_len as usize, None)
+            .map_err(|fault| self.classify(fault))
     }
 
     /// Like [`PinnedCut::read_local`], but the reply may have as many bytes as the
@@ -217,6 +227,9 @@ impl PinnedCut {
     /// # Panics
     /// Panics if the command writes.
     pub fn read_large(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
+        if let Err(error) = self.ownership.check(plan) {
+            return Ok(Some(Reply::Failed(error)));
+        }
         read_large(plan, self, time, self.store.data.format.shape.max_value_len as usize)
             .map_err(|fault| self.classify(fault))
     }
@@ -284,6 +297,10 @@ impl PinnedCut {
 impl View for PinnedCut {
     fn settings(&self) -> EvaluationSettings {
         self.store.evaluation_settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.ownership.is_shard().then(|| Arc::clone(&self.ownership))
     }
 
     fn note_expired(&self, key: Key<'_>) {

@@ -10,6 +10,7 @@
 //!   again. If that keeps happening, it must go through the log.
 
 use super::Store;
+use crate::command::Ownership;
 use crate::command::{EvaluationSettings, Footprint, Order, Plan, Range, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space};
@@ -17,6 +18,7 @@ use crate::position::Revision;
 use crate::segment::{Pointer, SegmentFile};
 use smallvec::SmallVec;
 use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
 
 /// A read gives up when it has been overtaken this many times.
 const MAX_ATTEMPTS: usize = 3;
@@ -139,6 +141,10 @@ impl<'a> Snapshot<'a> {
 impl View for Snapshot<'_> {
     fn settings(&self) -> EvaluationSettings {
         self.store.evaluation_settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.store.shard()
     }
 
     fn note_expired(&self, key: Key<'_>) {

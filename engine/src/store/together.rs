@@ -44,12 +44,14 @@ impl Store {
 
     /// Returns `None` if a transaction fails. Any fault shows again when it is executed alone.
     fn evaluate_together<'p>(&self, plans: impl Iterator<Item = &'p Plan>, context: Context) -> Option<Evaluated> {
-        if !self.settings.is_active() || self.is_adopting() {
+        if self.is_adopting() {
             return None;
         }
         // Out of order, a blind write must compare revisions.
         let is_in_order = self.is_in_order(context.revision);
-        let plans = plans.take_while(|plan| WriteSet::accepts(plan) && (is_in_order || !plan.is_blind()));
+        let plans = plans.take_while(|plan| {
+            WriteSet::accepts(plan) && (is_in_order || !plan.is_blind()) && self.check_served(plan).is_ok()
+        });
         let (mut table, mut write_set) = (KeyTable::new(self.seed(), context.revision), WriteSet::default());
         let mut count = 0;
         for (plan, index) in plans.zip(context.revision.index()..=u16::MAX) {
@@ -115,7 +117,7 @@ impl Store {
         plans: impl ExactSizeIterator<Item = &'p Plan>,
         context: Context,
     ) -> Result<bool, Fault> {
-        if !self.settings.is_active() || !self.is_in_order(context.revision) {
+        if !self.is_in_order(context.revision) {
             return Ok(false);
         }
         let count = plans.len();

@@ -2,6 +2,7 @@
 
 use super::Store;
 use super::range::merge;
+use crate::command::Ownership;
 use crate::command::{EvaluationSettings, MAX_KEY_LEN, Order, Range};
 use crate::command::{Stored, View, Walk};
 use crate::error::Fault;
@@ -10,6 +11,7 @@ use crate::segment::{Kind, SegmentGuard};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A command verifies a value of at least this many bytes only once, however often it references the key.
 const LONG_VALUE: u32 = 4 << 10;
@@ -67,6 +69,10 @@ impl<'s> Locked<'s> {
 impl View for Locked<'_> {
     fn settings(&self) -> EvaluationSettings {
         self.store.evaluation_settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.store.shard()
     }
 
     fn note_expired(&self, key: Key<'_>) {

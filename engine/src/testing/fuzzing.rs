@@ -80,14 +80,7 @@ pub fn segment(data: &[u8]) {
 
     let (environment, disk) = environment(PAGE_LEN + data.len());
     let directory = Directory::at(Path::new("/data"));
-    let shape = Shape {
-        cluster: 1,
-        segments: 1,
-        seed: 2,
-        hash_version: crate::key::HASH_VERSION,
-        max_value_len: 100,
-        slots: None,
-    };
+    let shape = Shape { cluster: 1, segments: 1, seed: 2, hash_version: crate::key::HASH_VERSION, max_value_len: 100 };
     let place = place(&environment, &directory, &shape);
     let mut bytes = place.header_page(SegmentId(0), Generation(1), FileId(3));
     bytes.extend_from_slice(data);

@@ -18,7 +18,7 @@ mod list;
 mod matching;
 mod row;
 mod set;
-mod shard_state;
+mod slots;
 mod sort;
 mod sorted_set;
 mod stream;
@@ -87,7 +87,7 @@ impl Model {
 
     /// Returns the replicated settings.
     pub fn settings(&self) -> Settings {
-        self.settings
+        self.settings.clone()
     }
 
     /// Executes a command.
@@ -95,7 +95,7 @@ impl Model {
         let names = names(command);
         let longest = names.iter().map(|name| name.len()).max().unwrap_or(0);
         let before = (longest > MAX_KEY_LEN).then(|| self.clone());
-        if let Some(reply) = shard_state::refusal(self.settings.shard_state, command) {
+        if let Some(reply) = slots::refusal(&self.settings.ownership, command) {
             return reply;
         }
         let mut execution = Execution { model: self, database: command.database, context };
@@ -103,8 +103,9 @@ impl Model {
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => {
-                self.settings.after(&command.action).map(|settings| {
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => {
+                let has_keys = |database| self.visible(database, 0).next().is_some();
+                self.settings.after(&command.action, context, has_keys).map(|settings| {
                     self.settings = settings;
                     Reply::Written(context.revision)
                 })
@@ -118,6 +119,7 @@ impl Model {
             Action::Hash(command) => execution.hash(command),
             Action::Row(command) => execution.row(command),
             Action::Dump(command) => execution.dump(command),
+            Action::Migrate(page) => execution.migrate(page),
             Action::List(command) => execution.lists(command),
             Action::Delivery(command) => execution.delivery(command),
             Action::Set(command) => execution.sets(command),
@@ -254,7 +256,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         | Action::Publish(_)
         | Action::Finalize(_)
         | Action::Apply(_)
-        | Action::ChangeShard(_)
+        | Action::ChangeOwnership(_)
         | Action::SetNotifications(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),
         Action::String(command) => string::names(command),
@@ -262,6 +264,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         Action::HyperLogLog(command) => hyperloglog::names(command),
         Action::Hash(command) => vec![&command.key],
         Action::Row(command) => vec![&command.key],
+        Action::Migrate(page) => page.keys.iter().collect(),
         Action::Dump(DumpCommand::Dump { key } | DumpCommand::Restore { key, .. }) => vec![key],
         Action::List(command) => list::names(command),
         Action::Delivery(command) => delivery::names(command),

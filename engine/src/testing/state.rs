@@ -1,8 +1,9 @@
 //! An in-memory state: the simplest [`View`] that effects can be applied to.
 
+use crate::command::Ownership;
 use crate::command::{
     Action, Command, CommandError, Context, DatabaseCommand, Effect, Effects, EvaluationSettings, Order, Outcome,
-    Range, Reply, Settings, ShardState, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
+    Range, Reply, Settings, Stored, Versioned, View, Walk, evaluate, evaluate_with_work,
 };
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, Space, ValueType};
@@ -10,6 +11,7 @@ use crate::position::Revision;
 use crate::version::ClusterVersion;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The keys of all databases, with their records.
@@ -72,6 +74,17 @@ impl MapState {
         MapState::default()
     }
 
+    /// Returns the same state with another ownership.
+    pub fn with_ownership(mut self, ownership: Ownership) -> MapState {
+        self.settings.ownership = Arc::new(ownership);
+        self
+    }
+
+    /// Returns the replicated ownership.
+    pub fn ownership(&self) -> &Ownership {
+        &self.settings.ownership
+    }
+
     /// Returns all keys and their versions, including expired ones.
     pub fn entries(&self) -> &Records {
         &self.entries
@@ -79,7 +92,7 @@ impl MapState {
 
     /// Evaluates a command without applying its effects.
     pub fn evaluate(&self, command: &Command, context: Context) -> Outcome {
-        if let Some(reply) = self.refusal(command) {
+        if let Some(reply) = self.refusal(command, context) {
             return Outcome { reply, effects: Effects::new(), messages: Vec::new() };
         }
         match evaluate(&super::plan(command), self, context) {
@@ -111,7 +124,7 @@ impl MapState {
 
     /// Like [`MapState::execute`], but also returns the units of [work](crate::command::MAX_WORK) charged.
     pub fn execute_with_work(&mut self, command: &Command, context: Context) -> (Reply, u64) {
-        if let Some(reply) = self.refusal(command) {
+        if let Some(reply) = self.refusal(command, context) {
             return (reply, 0);
         }
         let (outcome, work) =
@@ -129,16 +142,19 @@ impl MapState {
                 self.apply(effect, context);
             }
         }
-        self.settings = self.settings.after(&command.action).unwrap_or(self.settings);
+        if let Ok(settings) = self.settings_after(command, context) {
+            self.settings = settings;
+        }
     }
 
     /// Returns the reply if the store would not evaluate the command.
-    fn refusal(&self, command: &Command) -> Option<Reply> {
-        if let Err(error) = self.settings.after(&command.action) {
-            return Some(Reply::Failed(error));
-        }
-        let is_refused = self.settings.shard_state != ShardState::Active && command.is_data_request();
-        is_refused.then_some(Reply::Failed(CommandError::Inactive))
+    fn refusal(&self, command: &Command, context: Context) -> Option<Reply> {
+        let served = self.settings.shard().map_or(Ok(()), |shard| shard.check(&super::plan(command)));
+        served.and_then(|()| self.settings_after(command, context)).err().map(Reply::Failed)
+    }
+
+    fn settings_after(&self, command: &Command, context: Context) -> Result<Settings, CommandError> {
+        self.settings.after(&command.action, context, |database| self.in_space(database).next().is_some())
     }
 
     fn in_space(&self, space: Space) -> impl DoubleEndedIterator<Item = (&Bytes, &Record)> {
@@ -149,6 +165,10 @@ impl MapState {
 impl View for MapState {
     fn settings(&self) -> EvaluationSettings {
         self.settings.for_evaluation()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.settings.shard()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

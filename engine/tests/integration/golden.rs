@@ -40,7 +40,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     max_value_len: 16 << 10,
     identity: None,
     version: ClusterVersion::NEWEST,
-    slots: None,
+    is_shard: false,
 };
 const LOG_OPTIONS: LogOptions = LogOptions { file_len: 8 * BLOCK as u64, spares: 0 };
 

@@ -14,14 +14,12 @@
 //! cannot vote until a barrier is decided (rule 14).
 //!
 //! Instead of empty directories, all members can restore the same backup. The cluster then starts with that state.
-//! The part of a split must begin in this way. All members must be started for the same slots, or for none.
+//! The founders must all be started as a shard, or none of them.
 
 use crate::paxos::{Configuration, FOUNDERS_INCARNATION, ReplicaId};
 use crate::types::encoding::extend;
 use serde::{Deserialize, Serialize};
-use skink_engine::engine::ShardEntry;
 use skink_engine::error::DecodeError;
-use skink_engine::key::slot::SlotSet;
 use skink_engine::position::Instance;
 use skink_engine::version::ClusterVersion;
 use std::collections::BTreeMap;
@@ -42,8 +40,8 @@ pub struct Founding {
     /// The cluster version of the empty state, from which a replica with an empty directory may replay the log. If the
     /// cluster began with a restored state, it is the version of that.
     pub version: ClusterVersion,
-    /// The slots of a shard; `None` if the cluster is not one.
-    pub slots: Option<SlotSet>,
+    /// Whether the empty state is that of a shard without slots, instead of an unsharded cluster.
+    pub is_shard: bool,
 }
 
 impl Founding {
@@ -131,8 +129,8 @@ pub struct Announcement {
     pub incarnations: Vec<(ReplicaId, u64)>,
     /// The peers that the replica has dialed successfully while it waits to join a cluster.
     pub reached: Vec<ReplicaId>,
-    /// The shard that the replica was started for, until it joins a cluster.
-    pub shard: Option<ShardEntry>,
+    /// Whether the replica would found a shard, until it joins a cluster.
+    pub is_shard: bool,
 }
 
 impl Announcement {
@@ -149,20 +147,10 @@ impl Announcement {
         decode_body("an announcement", bytes)
     }
 
-    /// Returns the slots of the replica's cluster, or those that it was started for. `None` if it is not a shard.
-    pub fn slots(&self) -> Option<SlotSet> {
-        self.founding.as_ref().map_or(self.shard.map(|shard| shard.slots), |founding| founding.slots)
-    }
-
     /// Returns the announcing replica's current configuration.
     pub fn members_in_force(&self) -> Option<Configuration> {
         self.configuration.clone().or_else(|| self.founding.as_ref().and_then(Founding::configuration))
     }
-}
-
-/// Completes a sentence such as "replica 2 is".
-pub(crate) fn describe_slots(slots: Option<SlotSet>) -> String {
-    slots.map_or("not in a shard".into(), |slots| format!("in the shard with slots {slots}"))
 }
 
 /// Why this replica cannot join a peer's cluster or found one with it. The text tells the operator what to do.
@@ -232,7 +220,7 @@ pub struct Bootstrap {
     members: Vec<ReplicaId>,
     wish: Wish,
     restored: Option<Restored>,
-    shard: Option<ShardEntry>,
+    is_shard: bool,
     /// The disk ids of peers that are not part of a cluster either.
     empty: BTreeMap<ReplicaId, u64>,
     /// The cluster version to found the cluster with, unless it starts from a restored state.
@@ -250,7 +238,16 @@ impl Bootstrap {
         supported: ClusterVersion,
     ) -> Bootstrap {
         members.sort_unstable();
-        Bootstrap { own, disk, members, wish, restored: None, shard: None, empty: BTreeMap::new(), version: supported }
+        Bootstrap {
+            own,
+            disk,
+            members,
+            wish,
+            restored: None,
+            is_shard: false,
+            empty: BTreeMap::new(),
+            version: supported,
+        }
     }
 
     /// Makes the bootstrap start from a restored state.
@@ -258,9 +255,9 @@ impl Bootstrap {
         Bootstrap { wish: restored.wish, restored: Some(restored), ..self }
     }
 
-    /// Makes the replica found or join only this shard.
-    pub fn for_shard(self, shard: ShardEntry) -> Bootstrap {
-        Bootstrap { shard: Some(shard), ..self }
+    /// Makes an empty replica found a shard.
+    pub fn for_shard(self) -> Bootstrap {
+        Bootstrap { is_shard: true, ..self }
     }
 
     /// Records the newest version that a member supports. The cluster starts at no later one.
@@ -280,7 +277,7 @@ impl Bootstrap {
             log_file_len: None,
             incarnations: Vec::new(),
             reached: Vec::new(),
-            shard: self.shard,
+            is_shard: self.is_shard,
         }
     }
 
@@ -289,15 +286,6 @@ impl Bootstrap {
     /// # Errors
     /// The two replicas were started for different clusters, or this replica has not been added yet.
     pub fn heard(&mut self, from: ReplicaId, announcement: &Announcement) -> Result<Option<Found>, Mismatch> {
-        let slots = self.shard.map(|shard| shard.slots);
-        if announcement.slots() != slots {
-            return Err(Mismatch(format!(
-                "replica {from} is {}, and this one is {}: give all members of a cluster the same --shard and \
-                 --shard-map, also in `skink restore`, and check the addresses in --cluster",
-                describe_slots(announcement.slots()),
-                describe_slots(slots)
-            )));
-        }
         if let Some(founding) = &announcement.founding {
             let own = self.own;
             let configuration = announcement.members_in_force().filter(|configuration| configuration.has_member(own));
@@ -340,12 +328,11 @@ impl Bootstrap {
                 state(&self.restored)
             )));
         }
-        let is_from_split = [self.shard, announcement.shard].iter().flatten().any(|shard| shard.is_from_split);
-        if is_from_split && self.restored.is_none() {
+        if announcement.is_shard != self.is_shard {
+            let (with, without) = if self.is_shard { (self.own, from) } else { (from, self.own) };
             return Err(Mismatch(format!(
-                "replica {from} and this one are empty, but their shard comes from a split and must not be founded \
-                 empty: stop its replicas, remove their folders, and create each with `skink restore BACKUP --data DIR \
-                 --shard NAME --shard-map FILE`. If the shard exists already, start its other members"
+                "replica {with} was started with --shard, and replica {without} without it: give all members of a \
+                 cluster the same --shard and --shard-map, and check the addresses in --cluster"
             )));
         }
         self.empty.insert(from, announcement.disk);
@@ -369,8 +356,7 @@ impl Bootstrap {
         let Wish { cluster, seed, segments, max_value_len } = self.wish;
         let disks = self.members.iter().map(|member| (*member, disk(member))).collect();
         let version = self.restored.map_or(self.version, |restored| restored.version);
-        let slots = self.shard.map(|shard| shard.slots);
-        let founding = Founding { cluster, seed, segments, max_value_len, disks, version, slots };
+        let founding = Founding { cluster, seed, segments, max_value_len, disks, version, is_shard: self.is_shard };
         let start = self.restored.map_or(Instance::ZERO, |restored| restored.instance);
         let configuration = Configuration::new(1, self.members.clone(), start)?;
         Some(Found { founding, configuration, log_file_len: None, last_incarnation: FOUNDERS_INCARNATION })
@@ -379,7 +365,7 @@ impl Bootstrap {
 
 #[cfg(test)]
 mod tests {
-    use super::{Announcement, Bootstrap, ClusterVersion, Found, Founding, Label, Restored, ShardEntry, Wish};
+    use super::{Announcement, Bootstrap, ClusterVersion, Found, Founding, Label, Restored, Wish};
     use crate::paxos::{Configuration, MembershipChange, ReplicaId};
     use skink_engine::position::Instance;
 
@@ -421,32 +407,21 @@ mod tests {
         assert!(error.0.contains("replica 1 was restored as of 9") && error.0.contains("this one is empty"), "{error}");
     }
 
-    fn shard(own: u8, slots: &str, is_from_split: bool) -> Bootstrap {
-        formation(own, own.into(), &[1, 2]).for_shard(ShardEntry { slots: slots.parse().unwrap(), is_from_split })
-    }
-
     fn sent(announcement: &Announcement) -> Announcement {
         Announcement::decode(&announcement.encode()).unwrap()
     }
 
     #[test]
-    fn members_must_agree_on_slots() {
+    fn founders_must_agree_on_being_a_shard() {
+        let [first, second] = [1, 2].map(|own| move || formation(own, own.into(), &[1, 2]));
         let hear = |mut first: Bootstrap, second: Bootstrap| first.heard(replica(2), &sent(&second.announcement()));
-        let founding = hear(shard(1, "0-9", false), shard(2, "0-9", false)).unwrap().unwrap().founding;
-        assert_eq!(founding.slots, "0-9".parse().ok());
-        let running = sent(&Announcement { shard: None, ..formed(&founding, &shard(2, "0-9", false)) });
-        let [low, high] = [(1, "0-9"), (2, "10-19")].map(|(own, slots)| shard(own, slots, true).with(restored(9)));
-        for (result, expected) in [
-            (hear(shard(1, "0-9", false), formation(2, 2, &[1, 2])), "replica 2 is not in a shard, and this one is in"),
-            (hear(formation(1, 1, &[1, 2]), shard(2, "0-9", false)), "slots 0-9, and this one is not in a shard"),
-            (hear(low, high), "slots 10-19, and this one is in the shard with slots 0-9"),
-            (shard(1, "0-8", false).heard(replica(2), &running), "slots 0-9, and this one is in the shard with"),
-            (hear(shard(1, "0-9", true), shard(2, "0-9", false)), "must not be founded empty"),
-            (hear(shard(1, "0-9", false), shard(2, "0-9", true)), "must not be founded empty"),
-        ] {
-            assert!(result.as_ref().is_err_and(|error| error.0.contains(expected)), "{expected}: {result:?}");
-        }
-        assert_eq!(shard(1, "0-9", true).heard(replica(2), &running).unwrap().unwrap().founding, founding);
+        assert!(hear(first().for_shard(), second().for_shard()).unwrap().unwrap().founding.is_shard);
+        let error = hear(first(), second().for_shard()).unwrap_err();
+        assert!(error.0.starts_with("replica 2 was started with --shard, and replica 1 without"), "{error}");
+        // A cluster that was founded unsharded may have become a shard since.
+        let founding = hear(first(), second()).unwrap().unwrap().founding;
+        let running = sent(&formed(&founding, &second()));
+        assert_eq!(first().for_shard().heard(replica(2), &running).unwrap().unwrap().founding, founding);
     }
 
     fn formed(founding: &Founding, by: &Bootstrap) -> Announcement {
@@ -553,10 +528,9 @@ mod tests {
             restored: Some(restored(300)),
             log_file_len: Some(9),
             incarnations: vec![(replica(2), 6)],
-            ..shard(1, "0-9", true).announcement()
+            ..formation(1, 1, &[1, 2]).for_shard().announcement()
         };
-        let bytes =
-            b"\x02\x01\x02\x01\0\0\x01\xac\x02\x05\x09\x07\x08\x04\x80\x08\x01\x09\x01\x02\x06\0\x01\x030-9\x01";
+        let bytes = b"\x02\x01\x02\x01\0\0\x01\xac\x02\x05\x09\x07\x08\x04\x80\x08\x01\x09\x01\x02\x06\0\x01";
         assert_eq!(announcement.encode(), bytes);
         assert_eq!(Announcement::decode(bytes), Ok(announcement));
     }
@@ -570,7 +544,7 @@ mod tests {
             max_value_len: 300,
             disks: vec![(replica(2), 9)],
             version: ClusterVersion::V9,
-            slots: "0-9".parse().ok(),
+            is_shard: true,
         };
         let joined = Configuration::new(2, vec![replica(2), replica(3)], Instance::new(5).unwrap()).unwrap();
         let label = Label {
@@ -582,7 +556,7 @@ mod tests {
             joined: joined.with_addresses(vec![(replica(3), "c:1".into())]),
             log_file_len: Some(9),
         };
-        let founding = b"\x01\x06\x08\x04\xac\x02\x01\x02\x09\x09\x01\x030-9";
+        let founding = b"\x01\x06\x08\x04\xac\x02\x01\x02\x09\x09\x01";
         let joined = b"\x01\x02\x02\x02\x03\x05\x01\x03\x03c:1";
         let bytes = [&[2, 9, 1][..], founding, &[1], joined, &[1, 9]].concat();
         assert_eq!(label.encode(), bytes);

@@ -3,13 +3,12 @@
 
 use crate::paxos::{Entry, FrameError, OrderingFrame};
 use crate::types::header::{Content, Digests, Header};
-use skink_engine::command::ShardState;
+use skink_engine::command::Ownership;
 use skink_engine::directory::Directory;
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
-use skink_engine::key::slot::SlotSet;
 use skink_engine::position::Instance;
 use skink_engine::wal::{self, Frame, FrameKind, LogFiles, LogOptions};
 use std::collections::{BTreeMap, HashMap};
@@ -48,10 +47,8 @@ pub struct DependencyLogReport {
     pub checkpoint: Instance,
     /// Its numbers of keys, of collections with nodes, and of nodes. The last two include those still to be freed.
     pub contents: [u64; 3],
-    /// Its slots, if it is a shard's.
-    pub slots: Option<SlotSet>,
-    /// Its part in a split.
-    pub shard_state: ShardState,
+    /// Its slots.
+    pub ownership: Arc<Ownership>,
     /// The batches in the WAL after the checkpoint, in order. The last ones may be undecided.
     pub batches: Vec<OldBatch>,
     /// The number of batches that access each key, by digest.
@@ -87,8 +84,7 @@ impl DependencyLogReport {
         Ok(DependencyLogReport {
             checkpoint: manifest.instance,
             contents,
-            slots: manifest.shape.slots,
-            shard_state: manifest.shard_state(),
+            ownership: Arc::clone(&manifest.settings.ownership),
             batches: found.into_values().collect(),
             touches,
         })

@@ -126,6 +126,22 @@ rules! {
     PreferUpToDate,
     /// Takeover: a follower replaces a leader that reaches fewer members.
     PreferConnected,
+    /// Moves: a read sees a pending write only if the shard will execute it (C2).
+    PendingWriteChecksSlots,
+    /// Moves: the source freezes the slots before it copies their last changes (C4).
+    FreezeBeforeLastCopy,
+    /// Moves: it copies them only when the slots have no open delivery (C4).
+    SettleDeliveries,
+    /// Moves: the target is told to own the slots only after the source has released them (C1).
+    ReleaseBeforeOwn,
+    /// Moves: the source deletes the keys only once another shard owns them (C4).
+    PurgeAfterOwn,
+    /// Moves: the target is told to discard only by a source that has executed the end of the move (C3).
+    DiscardAfterEnd,
+    /// Moves: the target waits for the source's time (C4).
+    ContinueTime,
+    /// Moves: the target continues the source's revisions (C4).
+    ContinueRevisions,
 }
 
 /// The set of enabled rules.

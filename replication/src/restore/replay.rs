@@ -161,7 +161,9 @@ impl<'a> Replay<'a> {
             let reply = self.executor.execute(&self.engine.store().plan(command), landmark.revision, time_ms)?;
             self.report.commands += 1;
             self.report.last = Some(landmark);
-            if landmark.flush.is_some() && reply != Reply::Failed(CommandError::Inactive) {
+            if landmark.flush.is_some()
+                && !matches!(reply, Reply::Failed(CommandError::SlotsAreMoving | CommandError::Unconfirmed))
+            {
                 self.report.last_flush = Some(landmark);
             }
         }

@@ -9,23 +9,19 @@ use skink_engine::key::HASH_VERSION;
 /// negotiated separately.
 pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
     // List the fields explicitly, so that adding one to `Founding` does not lock out older releases.
-    let Founding { cluster, seed, segments, max_value_len, disks, version: _, slots } = founding;
+    let Founding { cluster, seed, segments, max_value_len, disks, version: _, is_shard: _ } = founding;
     let alike = (cluster, seed, segments, max_value_len, disks, HASH_VERSION, log_file_len);
-    let mut bytes = match postcard::to_stdvec(&alike) {
+    let bytes = match postcard::to_stdvec(&alike) {
         Ok(bytes) => bytes,
         Err(error) => unreachable!("plain data can be encoded: {error}"),
     };
     // Two clusters restored from one backup share a cluster id; their disk ids tell them apart.
     let founded = disks.iter().fold(0_u64, |sum, (_, disk)| sum.wrapping_add(*disk)) as u32;
-    let mut description = format!(
+    let description = format!(
         "cluster {cluster:016x} (founded as {founded:08x}), {segments} segments, values up to {max_value_len} \
          bytes, key hash {HASH_VERSION}, --log-file-mb {}",
         log_file_len >> 20
     );
-    if let Some(slots) = slots {
-        bytes.extend(slots.to_string().into_bytes());
-        description = format!("slots {slots} in {description}");
-    }
     Agreement::new(&bytes, &description)
 }
 
@@ -47,7 +43,7 @@ mod tests {
             max_value_len: 1 << 20,
             disks,
             version: ClusterVersion::NEWEST,
-            slots: None,
+            is_shard: false,
         };
         let bytes = [7, 8, 172, 2, 128, 128, 64, 1, 1, 172, 2, 1, 128, 128, 128, 1];
         let text = "cluster 0000000000000007 (founded as 0000012c), 300 segments, values up to 1048576 bytes, key hash 1, \

@@ -14,7 +14,7 @@ use crate::types::wire::WireVersions;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::label;
 use skink_engine::directory::{Directory, Stage};
-use skink_engine::engine::{Engine, EngineOptions, Identity, ShardEntry};
+use skink_engine::engine::{Engine, EngineOptions, Identity};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -121,9 +121,8 @@ pub(super) fn join(
         if let Some(restored) = restored {
             formation = formation.with(restored);
         }
-        if let Some(slots) = options.engine.slots {
-            let entry = options.shard.as_ref().and_then(|shard| shard.entry);
-            formation = formation.for_shard(entry.unwrap_or(ShardEntry { slots, is_from_split: false }));
+        if options.engine.is_shard && restored.is_none() {
+            formation = formation.for_shard();
         }
         let found = form(root, cluster, formation, &mut transport)?;
         let incarnation = found.next_incarnation(environment.clock.now_ms(), (environment.random)() as u32);
@@ -167,7 +166,7 @@ pub(super) fn join(
         log_file_len: Some(log_file_len),
         incarnations: Vec::new(),
         reached: Vec::new(),
-        shard: None,
+        is_shard: false,
     };
     transport.set_discovery(announcement.encode());
     let version = made.map_or(founding.version, |format| format.version);
@@ -181,7 +180,7 @@ pub(super) fn join(
         identity: Some(identity),
         version: founding.version,
         log_file_len,
-        slots: founding.slots,
+        is_shard: founding.is_shard,
     };
     let cluster_identity = Some(ClusterIdentity { founding, announcement, label });
     Ok((Joined { membership, engine, cluster_identity }, transport))

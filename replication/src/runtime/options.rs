@@ -7,7 +7,7 @@ use crate::paxos::ReplicaId;
 use crate::recovery::RecoveryMode;
 use crate::transport::TlsSource;
 use crate::types::address::Advertised;
-use skink_engine::engine::{EngineOptions, ShardEntry};
+use skink_engine::engine::EngineOptions;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,8 +39,6 @@ pub struct ReplicaOptions {
     pub script_timeout: Option<Duration>,
     /// The cluster settings; `None` for a standalone server.
     pub cluster: Option<ClusterOptions>,
-    /// The shard that the cluster must be; `None` if it must not be one. It determines the slots in `engine`.
-    pub shard: Option<ShardOptions>,
     /// The addresses at which clients reach this replica; `None` if it serves none over the network.
     pub advertised: Option<Advertised>,
 }
@@ -50,15 +48,6 @@ impl ReplicaOptions {
     pub fn effective_script_timeout(&self) -> Duration {
         self.script_timeout.unwrap_or(DEFAULT_SCRIPT_TIMEOUT)
     }
-}
-
-/// The settings of a shard's replica.
-#[derive(Debug, Clone)]
-pub struct ShardOptions {
-    /// The shard's name.
-    pub name: String,
-    /// Its entry in the shard map. A shard that is being split has none.
-    pub entry: Option<ShardEntry>,
 }
 
 /// The settings of a cluster member.
@@ -90,7 +79,6 @@ impl Default for ReplicaOptions {
             scrub_bytes_per_second: 4 << 20,
             script_timeout: None,
             cluster: None,
-            shard: None,
             advertised: None,
         }
     }

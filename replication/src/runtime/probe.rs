@@ -8,7 +8,7 @@
 use super::ClusterOptions;
 use super::joining::transport_options;
 use crate::batch::Refusal;
-use crate::cluster::bootstrap::{Announcement, describe_slots};
+use crate::cluster::bootstrap::Announcement;
 use crate::constants::timeouts::NEW_MEMBER_TIMEOUT;
 use crate::paxos::ReplicaId;
 use crate::transport::{Transport, TransportEvent, TransportOptions};
@@ -126,13 +126,6 @@ fn check(own: &Announcement, newcomer: ReplicaId, theirs: &Announcement) -> Resu
     if let Some(content) = content {
         return Err(Refusal::Rejected(format!(
             "its data directory holds {content}. Check the address, or restart it with an empty directory"
-        )));
-    }
-    if theirs.slots() != own.slots() {
-        return Err(Refusal::Rejected(format!(
-            "it is {}, and the members are {}. Restart it with their --shard and --shard-map",
-            describe_slots(theirs.slots()),
-            describe_slots(own.slots())
         )));
     }
     // The newcomer learns the addresses of members that were added later from the cluster, and the others from its own

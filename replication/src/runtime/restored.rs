@@ -44,7 +44,7 @@ pub(super) fn restored_in(environment: &Environment, root: &Path) -> Result<Rest
     let shape = manifest.shape;
     // The ordered time, the deduplication window and the settings decide what later commands do, so replicas
     // must start with the same ones.
-    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies, manifest.settings));
+    let state = extend(Vec::new(), &(manifest.digest(), manifest.time_ms, &manifest.proxies, &manifest.settings));
     Ok(Restored {
         instance: manifest.instance,
         digest: KeyHash::of(Key::new(Space::DEFAULT, &state), shape.seed).get(),

@@ -8,9 +8,7 @@ use super::responder::SharedTransport;
 use super::standalone::Standalone;
 use super::startup_connector::StartupConnector;
 use super::watermark::WatermarkThread;
-use super::{
-    Replica, ReplicaOptions, Shared, advice, agreement, background, cluster, joining, members, rebuilding, shard,
-};
+use super::{Replica, ReplicaOptions, Shared, advice, agreement, background, cluster, joining, members, rebuilding};
 use crate::node::{Node, ReadAhead};
 use crate::parallelizer::driver::{OnEngine, Workers};
 use crate::parallelizer::pool::{self};
@@ -56,11 +54,10 @@ impl Replica {
     pub fn start_reporting(
         environment: Environment,
         root: &Path,
-        mut options: ReplicaOptions,
+        options: ReplicaOptions,
         on_waiting: &mut dyn FnMut(),
     ) -> Result<Replica, Fault> {
         let is_member = options.cluster.is_some();
-        options.engine.slots = shard::check(&environment, root, &options)?;
         if is_member && !joining::is_of_a_cluster(&environment, root) {
             on_waiting();
         }
@@ -116,7 +113,6 @@ impl Replica {
         let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
         engine.record_read_errors()?;
         engine.archive().set_retention(options.retention);
-        shard::confirm(&engine, &options)?;
         let engine = Arc::new(engine);
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());

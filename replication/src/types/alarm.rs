@@ -49,7 +49,7 @@ pub enum Alarm {
     ClockSkew = 14,
     /// WAL writes take much longer than on a quorum of other replicas.
     SlowDisk = 15,
-    /// Another shard serves slots for which this cluster is active too.
+    /// Another shard owns slots that this one owns too.
     ShardOverlap = 16,
     /// Minutes after its start, this replica has not reached a member that its peers reach.
     MemberUnreached = 17,
@@ -121,7 +121,7 @@ impl Alarm {
             Alarm::ScriptStuck => "a script cannot be interrupted, and occupies a core",
             Alarm::ClockSkew => "the system clock differs from the cluster time",
             Alarm::SlowDisk => "the disk is much slower than those of the other replicas, so one of them should lead",
-            Alarm::ShardOverlap => "another shard serves slots for which this cluster is active too",
+            Alarm::ShardOverlap => "another shard owns slots that this one owns too",
             Alarm::MemberUnreached => "a member that other replicas reach has been unreachable since the start",
         }
     }
@@ -155,8 +155,8 @@ impl Alarm {
             Alarm::ClockSkew => "synchronize all machines with the same time server; no restart is needed",
             Alarm::SlowDisk => "check the disk, its IO limits and what else uses it, or replace it",
             Alarm::ShardOverlap => {
-                "stop the cluster whose data is wrong, such as one restored from before a split or one founded empty; if \
-                 it is the other one, then send SIGHUP to this cluster's replicas"
+                "stop the shard whose data is out of date, and create it again with `skink restore`, which drops the \
+                 slots that have moved"
             }
             Alarm::MemberUnreached => "check the addresses, DNS and firewalls of both replicas before you stop another",
             Alarm::UsersInvalid => "correct the file; no restart is needed",

@@ -142,7 +142,7 @@ const COVERED: [Rule; 8] = [
 
 /// Rules tested elsewhere: the first needs partitions and has its own test, and the others are applied by the node,
 /// which only the whole-replica simulator runs.
-const ELSEWHERE: [Rule; 9] = [
+const ELSEWHERE: [Rule; 17] = [
     Rule::VoidPromise,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
@@ -152,6 +152,14 @@ const ELSEWHERE: [Rule; 9] = [
     Rule::GuardPredecessors,
     Rule::PreferUpToDate,
     Rule::PreferConnected,
+    Rule::PendingWriteChecksSlots,
+    Rule::FreezeBeforeLastCopy,
+    Rule::SettleDeliveries,
+    Rule::ReleaseBeforeOwn,
+    Rule::PurgeAfterOwn,
+    Rule::DiscardAfterEnd,
+    Rule::ContinueTime,
+    Rule::ContinueRevisions,
 ];
 
 #[test]

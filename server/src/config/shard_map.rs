@@ -1,23 +1,19 @@
-//! The shard map: one TOML file that gives the slots and the servers of all shards.
+//! The shard map: one TOML file that names all shards, and says where to find them.
 //!
 //! ```toml
 //! [shards.a]
-//! slots = "0-8191"
 //! servers = ["10.0.0.1:7379", "10.0.0.2:7379", "10.0.0.3:7379"]
 //!
 //! [shards.b]
-//! slots = "8192-16383"
 //! servers = ["10.0.1.1:7379", "10.0.1.2:7379", "10.0.1.3:7379"]
 //! ```
 //!
-//! The map only routes. The slots that a cluster serves are part of its own state.
+//! The slots that a shard owns are part of its replicated state, so moving them changes no file.
 
 use super::address::PeerAddress;
 use crate::util::InvalidSetting;
 use crate::util::hot_reload::FileContents;
 use serde::Deserialize;
-use skink_engine::engine::ShardEntry;
-use skink_engine::key::slot::{Slot, SlotRange, SlotSet};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -33,24 +29,19 @@ const MAX_NAME_LEN: usize = 64;
 
 /// One shard of a map.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a shard's slots and servers")]
+#[serde(deny_unknown_fields, expecting = "a shard's servers")]
 pub struct Shard {
     /// Its name: letters, digits, dashes and underscores.
     #[serde(skip)]
     pub name: String,
-    /// Its slots.
-    pub slots: SlotSet,
     /// The client addresses of its replicas; at least one.
     pub servers: Vec<PeerAddress>,
-    /// Whether its data comes from a split, so that it must not be founded empty.
-    #[serde(default)]
-    pub from_split: bool,
 }
 
-/// Shards that own every slot exactly once.
+/// The shards of a deployment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardMap {
-    /// In the order of their first slots.
+    /// In the order of their names.
     shards: Vec<Shard>,
 }
 
@@ -66,14 +57,14 @@ impl ShardMap {
     /// Reads a map through `contents`.
     ///
     /// # Errors
-    /// The file is unreadable or malformed, a slot has no shard or several, or a server is listed twice.
+    /// The file is unreadable or malformed, or a server is listed twice.
     pub fn read(path: &Path, contents: &mut FileContents) -> Result<ShardMap, ShardMapError> {
         let error = |problem| ShardMapError { path: path.to_path_buf(), problem };
         let bytes = contents.read(path, MAX_FILE_LEN).map_err(|source| error(source.to_string()))?;
         ShardMap::parse(&String::from_utf8_lossy(bytes)).map_err(|problem| error(problem.0))
     }
 
-    /// Returns the shards, in the order of their first slots.
+    /// Returns the shards, in the order of their names.
     pub fn shards(&self) -> &[Shard] {
         &self.shards
     }
@@ -81,12 +72,6 @@ impl ShardMap {
     /// Returns the shard with this name.
     pub fn named(&self, name: &str) -> Option<&Shard> {
         self.shards.iter().find(|shard| shard.name == name)
-    }
-
-    /// Returns the shard that owns a slot.
-    pub fn owner(&self, slot: Slot) -> &Shard {
-        let owner = self.shards.iter().find(|shard| shard.slots.contains(slot));
-        owner.unwrap_or_else(|| unreachable!("a map has no gaps"))
     }
 
     fn parse(text: &str) -> Result<ShardMap, InvalidSetting> {
@@ -103,21 +88,14 @@ impl ShardMap {
         if file.shards.len() > MAX_SHARDS {
             return Err(format!("it has more than {MAX_SHARDS} shards").into());
         }
-        let mut shards: Vec<Shard> = file.shards.into_iter().map(|(name, shard)| Shard { name, ..shard }).collect();
-        shards.sort_by_key(|shard| shard.slots.iter().next());
+        let shards: Vec<Shard> = file.shards.into_iter().map(|(name, shard)| Shard { name, ..shard }).collect();
         shards.iter().try_for_each(Shard::check)?;
-        check_slots(&shards)?;
         check_servers(&shards)?;
         Ok(ShardMap { shards })
     }
 }
 
 impl Shard {
-    /// Returns what founding or restoring this shard depends on.
-    pub fn entry(&self) -> ShardEntry {
-        ShardEntry { slots: self.slots, is_from_split: self.from_split }
-    }
-
     fn check(&self) -> Result<(), InvalidSetting> {
         let Shard { name, servers, .. } = self;
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
@@ -138,21 +116,6 @@ impl Shard {
     }
 }
 
-fn check_slots(shards: &[Shard]) -> Result<(), InvalidSetting> {
-    let mut owners: Vec<Option<&Shard>> = vec![None; Slot::COUNT.into()];
-    for shard in shards {
-        for slot in shard.slots.iter() {
-            if let Some(other) = owners[usize::from(slot.get())].replace(shard) {
-                return Err(format!("shards {} and {} both have slot {slot}", other.name, shard.name).into());
-            }
-        }
-    }
-    match SlotRange::covering(Slot::all().filter(|slot| owners[usize::from(slot.get())].is_none())).first() {
-        Some(gap) => Err(format!("no shard has slots {gap}; each slot from 0 to 16383 needs one").into()),
-        None => Ok(()),
-    }
-}
-
 fn check_servers(shards: &[Shard]) -> Result<(), InvalidSetting> {
     let mut seen = BTreeMap::new();
     for shard in shards {
@@ -167,32 +130,27 @@ fn check_servers(shards: &[Shard]) -> Result<(), InvalidSetting> {
 
 #[cfg(test)]
 mod tests {
-    use super::{InvalidSetting, ShardMap, Slot};
+    use super::{InvalidSetting, ShardMap};
 
     fn map(second: &str) -> Result<ShardMap, InvalidSetting> {
-        ShardMap::parse(&format!("[shards.b]\nslots = '0-99,200-16383'\nservers = ['b:1']\n{second}"))
+        ShardMap::parse(&format!("[shards.b]\nservers = ['b:1']\n{second}"))
     }
 
     #[test]
-    fn every_slot_has_one_owner() {
-        let map = map("[shards.a]\nslots = '100-199'\nservers = ['a:1', 'a:2']\nfrom_split = true").unwrap();
-        let owners = [99, 100, 199, 200].map(|slot| map.owner(Slot::new(slot).unwrap()).name.as_str());
-        assert_eq!(owners, ["b", "a", "a", "b"]);
-        assert!(map.named("a").unwrap().from_split && !map.shards()[0].from_split);
+    fn shards_are_found_by_name() {
+        let map = map("[shards.a]\nservers = ['a:1', 'a:2']").unwrap();
+        assert_eq!(["a", "b", "c"].map(|name| map.named(name).map(|it| it.servers.len())), [Some(2), Some(1), None]);
     }
 
     #[test]
     fn errors_name_the_mistake() {
         for (second, expected) in [
-            ("", "no shard has slots 100-199"),
-            ("[shards.a]\nslots = '100-200'\nservers = ['a:1']", "shards b and a both have slot 200"),
-            ("[shards.a]\nslots = '100-199'\nservers = ['B:1']", "b:1 is listed in shard b and again in shard a"),
-            ("[shards.a]\nslots = '100-199'\nservers = []", "shard a needs 1 to 15 servers"),
-            ("[shards.a]\nslots = '100-199'\nservers = ['0.0.0.0:1']", "is a wildcard"),
-            ("[shards.a]\nslots = '100-199'\nservers = ['a']", "line 6: `a` has no port"),
-            ("[shards.a]\nslots = '100-19999'\nservers = ['a:1']", "line 5: `100-19999` is not a slot"),
-            ("[shards.a]\nslot = '100-199'", "line 5: unknown field `slot`"),
-            ("[shards.'a b']\nslots = '100-199'\nservers = ['a:1']", "a shard's name has"),
+            ("[shards.a]\nservers = ['B:1']", "b:1 is listed in shard a and again in shard b"),
+            ("[shards.a]\nservers = []", "shard a needs 1 to 15 servers"),
+            ("[shards.a]\nservers = ['0.0.0.0:1']", "is a wildcard"),
+            ("[shards.a]\nservers = ['a']", "line 4: `a` has no port"),
+            ("[shards.a]\nslots = '100-199'", "line 4: unknown field `slots`"),
+            ("[shards.'a b']\nservers = ['a:1']", "a shard's name has"),
         ] {
             let error = map(second).unwrap_err().0;
             assert!(error.contains(expected), "{error}");

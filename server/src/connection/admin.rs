@@ -1,4 +1,4 @@
-//! Administration: settings, checkpoints, backups, compaction, membership, upgrades, splits and `WAIT`.
+//! Administration: settings, checkpoints, backups, compaction, membership, upgrades, slots and `WAIT`.
 //!
 //! `BACKUP TO`, `CHECKPOINT HOLD` and `CHECKPOINT RELEASE` run on a blocking thread from start to end, so they finish
 //! and are logged even if the client disconnects.
@@ -62,7 +62,7 @@ pub(super) fn execute(
         R::Compact => pipeline.start_with_effect(compact(replica, address), Effect::Partial),
         R::ChangeMembers(change) => pipeline.start_with_effect(change_members(replica, change), Effect::Uncertain),
         R::FinalizeUpgrade => pipeline.start_with_effect(finalize_upgrade(replica), Effect::Uncertain),
-        R::ChangeShard(step, split) => settings::change_shard(context, step, split, pipeline),
+        R::Slots(request) => super::moves::execute(request, context, pipeline),
         R::Wait { replicas, timeout_ms, counts_local } => wait(server, pipeline, replicas, timeout_ms, counts_local),
         R::FetchMessages(fetch) => {
             let server = Arc::clone(server);

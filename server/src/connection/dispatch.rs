@@ -10,6 +10,7 @@ use super::Connection;
 use super::admin::audit;
 use super::data::scripts::aborts::{self, Submitter};
 use super::data::transaction::{self, QueueError};
+use super::hold::Held;
 use crate::activity::pubsub::subscriptions;
 use crate::auth::denials::Denial;
 use crate::discovery::slot_check::{Slots, Violation};
@@ -29,6 +30,16 @@ use skink_engine::key::Space;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::fmt::Display;
 
+/// A request that has been parsed, but has not passed the gate.
+pub(super) struct Unchecked {
+    arrival: Arrival,
+    database: Space,
+    /// Its bytes, if it goes into the open transaction.
+    queued_len: Option<usize>,
+    /// Its arguments, if a monitor wants them.
+    monitored: Option<Vec<Bytes>>,
+}
+
 impl Connection {
     /// Handles a decoded request. Every request passes through here exactly once, even if it is queued or deferred.
     pub(super) fn dispatch(&mut self, mut arguments: Arguments) {
@@ -43,15 +54,24 @@ impl Connection {
         let is_queued = self.transaction.is_open() && !matches!(spec.rules.in_multi, InMulti::Runs | InMulti::Ends);
         let queued_len = is_queued.then(|| transaction::detach(&mut arguments));
         let monitored = server.feed.wants(spec).then(|| arguments.to_vec());
-        let mut arrival = Arrival {
+        let arrival = Arrival {
             spec,
             longest_argument: arguments.iter().map(Bytes::len).max().unwrap_or(0),
             listed_slots: server.slot_check.as_ref().map_or(Slots::None, |_| Slots::of_arguments(spec, &arguments)),
             request: spec.parse(arguments).map(|it| it.planned(database, server.replica.engine().store().seed())),
         };
+        self.admit(Unchecked { arrival, database, queued_len, monitored });
+    }
+
+    /// Passes a request through the gate, and then queues or executes it.
+    #[inline(always)]
+    pub(super) fn admit(&mut self, Unchecked { mut arrival, database, queued_len, monitored }: Unchecked) {
+        let (spec, is_queued) = (arrival.spec, queued_len.is_some());
         match self.caller().check_request(&mut arrival) {
             Ok(placement) => self.note_placement(spec.name, placement),
-            Err(rejection) => return self.turn_away(spec, &arrival.request, rejection),
+            Err(rejection) => {
+                return self.hold_or_turn_away(Unchecked { arrival, database, queued_len, monitored }, rejection);
+            }
         }
         if let Some(arguments) = monitored {
             self.context.server.feed.push(database, self.client.address(), spec, &arguments);
@@ -103,6 +123,25 @@ impl Connection {
         }
     }
 
+    #[cold]
+    fn hold_or_turn_away(&mut self, unchecked: Unchecked, rejection: Rejection) {
+        let Arrival { spec, request, .. } = &unchecked.arrival;
+        // A worker that asks for another job has recorded its last one. A move waits for that.
+        if let (
+            Ok(Request::Execute { command, .. }),
+            Rejection::Violation(_) | Rejection::Redirect(_) | Rejection::Failover(_),
+        ) = (request, &rejection)
+            && !self.transaction.is_open()
+            && self.context.server.redelivery.covers(command.command())
+        {
+            self.context.deliveries.begin_pop(self.client.id());
+        }
+        match self.hold_for(&rejection) {
+            Some(hold) => self.hold(hold, Held::Unchecked(unchecked)),
+            None => self.turn_away(spec, request, rejection),
+        }
+    }
+
     /// Answers a request that the gate has refused. The client may ignore the error, so this has the same effects as
     /// any other failure of the request.
     #[cold]
@@ -134,14 +173,6 @@ impl Connection {
                 if Some(*other) != self.database() =>
             {
                 self.select_failed()
-            }
-            // A worker that asks for another job has recorded its last one.
-            Ok(Request::Execute { command, .. })
-                if is_elsewhere
-                    && !self.transaction.is_open()
-                    && self.context.server.redelivery.covers(command.command()) =>
-            {
-                self.context.deliveries.begin_pop(self.client.id())
             }
             _ if is_elsewhere && spec.rules.in_multi == InMulti::Ends => self.transaction.discard(&mut self.watches),
             _ => {}

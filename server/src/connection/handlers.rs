@@ -8,6 +8,7 @@ use super::data::router::Router;
 use super::data::statements::{self, PendingStatements};
 use super::data::{scripts, transaction};
 use super::drain::Stage;
+use super::hold::Held;
 use super::pipeline::input::OUT_OF_REQUEST_MEMORY;
 use super::pipeline::operation::OperationResult;
 use super::session::local::{Changes, Local};
@@ -20,7 +21,7 @@ use crate::activity::pubsub::subscriptions;
 use crate::discovery::sentinel::clients::{Findings, Inquiry};
 use crate::gate::{self, Rejection};
 use crate::net::Port;
-use crate::proxy::errors::refusal_text;
+use crate::proxy::errors::{StepError, refusal_text};
 use crate::redis::{
     self, ClientFilter, ConnectionRequest, Hello, LocalRequest, PubSubRequest, Request, ServerQuery, Shape, Sources,
     StatementReply, WaitsFor,
@@ -31,6 +32,7 @@ use crate::script::call::Report;
 use crate::script::call::Step;
 use crate::statement::{SearchOutput, Statement};
 use bytes::Bytes;
+use skink_engine::command::CommandError;
 use skink_engine::command::{Access, Action, DatabaseCommand, Plan};
 use skink_replication::batch::WriteError;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
@@ -89,6 +91,7 @@ impl Connection {
                 pipeline.ok();
             }
             R::Statement { text, reply } => self.execute_statements(text, reply),
+            R::Resume => self.await_resumption(),
             R::CursorNext => self.read_cursor(),
         }
     }
@@ -123,6 +126,7 @@ impl Connection {
         match step {
             WaiterStep::Answer(_) if self.dismisses_worker() => self.close(),
             WaiterStep::Answer(reply) => self.pipeline.frame(&reply),
+            WaiterStep::Redirect(slot) => self.pipeline.frame(&Frame::error(self.context.server.not_served(slot))),
             WaiterStep::Probe(probe) => {
                 let probe = self.context.plan(probe);
                 Router { wants_stale: is_stale, ..self.router() }.execute(probe, Shape::Probe, None)
@@ -398,6 +402,10 @@ impl Connection {
                 self.record_denial(&denial);
                 return self.pipeline.error(self.auth.explain(&denial));
             }
+            Err(rejection) if let Some(hold) = self.hold_for(&rejection) => {
+                let request = ConnectionRequest::Statement { text, reply };
+                return self.hold(hold, Held::Checked(Request::Connection(request, WaitsFor::Everything)));
+            }
             Err(rejection) => {
                 self.pipeline.calls_mut().deny();
                 return self.pipeline.error(rejection);
@@ -491,7 +499,11 @@ impl Connection {
                 self.watches.invalidate();
                 self.router().execute(plan, shape, None);
             }
+            OperationResult::Watch(Err(StepError::Command(CommandError::NotServed(slot)))) => {
+                self.watches.finish(pipeline, Err(StepError::Read(self.context.server.not_served(slot))))
+            }
             OperationResult::Watch(result) => self.watches.finish(pipeline, result),
+            OperationResult::Resume => self.resume(),
             OperationResult::Refused(_) if dismisses_worker => self.close(),
             OperationResult::Refused(refusal) => pipeline.output_mut().writer().error(refusal_text(&refusal)),
             OperationResult::Close => self.interrupt(),

@@ -551,9 +551,9 @@ impl Pipeline {
             // GET copies a plain string from the segment straight into the output.
             if let (Action::String(StringCommand::Read { .. }), Shape::Plain) = (&plan.command().action, shape)
                 && let Some(PlannedKey { key, hash, .. }) = plan.keys().next()
-                && engine.store().check_active().is_ok()
             {
                 let copy = |stored: Option<Stored<'_>>| match stored {
+                    _ if engine.store().check_readable(key).is_err() => ControlFlow::Continue(()),
                     Some(stored) if time.doubts(&stored) => ControlFlow::Break(None),
                     Some(stored) if stored.value_type != ValueType::String => ControlFlow::Continue(()),
                     _ => {

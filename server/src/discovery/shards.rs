@@ -1,27 +1,31 @@
 //! The state behind the Redis Cluster protocol: which shard serves each slot, and where its clients should connect.
 //!
 //! ```text
-//! this cluster's slots and state --------------------.
+//! this cluster's ownership --------------------------.
 //!                                                    +--> a slot's owner --> MOVED, and the replies to CLUSTER
 //! shard map --> a poller per other shard --> Remote -'
 //! ```
 //!
-//! | Slot | Owner | A request gets |
-//! | --- | --- | --- |
-//! | Not this cluster's | The shard in the map | `MOVED` |
-//! | This cluster's before it was replaced, once polls show that the shard in the map serves it | That shard | `MOVED` |
-//! | This cluster's otherwise | This cluster | Its reply, or `CLUSTERDOWN` unless the cluster is active |
+//! | Slot | A request gets |
+//! | --- | --- |
+//! | Frozen or released in a move from this shard, or any slot of a restored shard | Held until that has ended |
+//! | This shard's | Its reply |
+//! | Another shard's | `MOVED` |
+//! | No shard's | `CLUSTERDOWN` |
 //!
-//! If polls show that another shard serves slots for which this cluster is active, one of the two has the wrong data.
-//! Neither can tell which, so this cluster refuses those slots (P1).
+//! A request that is in flight when its slot is frozen gets `MOVED` to this server. Libraries give up on `TRYAGAIN`
+//! within milliseconds, but they all follow `MOVED`, and the repeated request is then held.
 
+pub(crate) mod caller;
 mod fetcher;
 pub(crate) mod files;
 pub(crate) mod link;
+pub(crate) mod overview;
 mod poller;
 mod remote;
 mod reply;
-mod report;
+pub(crate) mod report;
+mod routing;
 
 use super::failover::cut_off_refusal;
 use super::topology::{RedisRole, Topology};
@@ -35,13 +39,16 @@ use crate::util::hot_reload::HotReloaded;
 use crate::util::log_limiter::LogLimiter;
 use fetcher::Fetcher;
 use files::ShardFiles;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use poller::{POLL_INTERVAL, PollOutcome, Poller};
 use remote::{Contact, Remote};
 use reply::Listing;
-use report::{Member, Report};
-use skink_engine::command::ShardState;
-use skink_engine::key::slot::{Slot, SlotRange, SlotSet};
+use report::{Member, ShardReport};
+use routing::{Owner, Routing};
+use skink_engine::command::{Activity, CommandError, Ownership, Phase};
+use skink_engine::key::slot::{Slot, SlotSet};
+use skink_replication::moves::Progress;
+use skink_replication::paxos::ReplicaId;
 use skink_replication::runtime::Replica;
 use skink_replication::types::address::Endpoint;
 use std::cell::Cell;
@@ -50,9 +57,13 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::task::JoinSet;
+
+/// Requests are refused instead of held once the shard has been in the same step for this long.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// Why this server does not serve a slot. It is displayed as the error reply.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -62,19 +73,34 @@ pub(crate) enum Redirect {
     Moved(Slot, Endpoint),
     /// No shard is known to serve it.
     #[error("CLUSTERDOWN Hash slot not served")]
-    Down,
-    /// Both this cluster and another shard are active for it.
-    #[error("CLUSTERDOWN Another shard serves this slot too; see the alarm shard_overlap in `skink status`")]
-    Contested,
+    Down(Slot),
+    /// The slot is frozen or released.
+    #[error("CLUSTERDOWN slot {0} is moving to another shard, and the move is delayed; see `skink status`")]
+    Moving(Slot),
+    /// The shard has been restored.
+    #[error("CLUSTERDOWN {}", CommandError::Unconfirmed)]
+    Unconfirmed(Slot),
+}
+
+/// Why a request should pass the gate again later, instead of getting its [`Redirect`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hold {
+    /// The slot is paused.
+    Pause(Slot),
+    /// This replica may not have executed the step that gives the slot to its shard.
+    Doubt,
 }
 
 /// What an operator should know about the other shards.
 pub(crate) struct Problems {
-    /// Why the map is not the one in its file, or is out of date.
+    /// Why the map is not the one in its file.
     pub(crate) map: Option<String>,
-    /// The name of each other shard that clients are sent to or will be, and why polling it or fetching its
-    /// messages fails, if it does.
+    /// The name of each other shard, and why polling it or fetching its messages fails, if it does.
     pub(crate) polls: Vec<(String, Option<String>)>,
+    /// The slots that no shard owns.
+    pub(crate) unassigned: SlotSet,
+    /// Why this replica's last attempt at a step has failed, if it is still trying.
+    pub(crate) step: Option<String>,
 }
 
 /// The map in use, divided into this cluster's entry and the others.
@@ -86,185 +112,259 @@ struct Entries {
     fetch_errors: BTreeMap<String, String>,
 }
 
+/// What this replica does about the slots of its shard.
+#[derive(Default)]
+pub(crate) struct Work {
+    /// See [`ShardReport::progress`].
+    pub(crate) progress: Option<Progress>,
+    /// See [`Problems::step`].
+    pub(crate) error: Option<String>,
+}
+
 /// What this server knows about all shards.
 pub(crate) struct Shards {
     pub(crate) files: ShardFiles,
+    pub(crate) work: Mutex<Work>,
     replica: Arc<Replica>,
     name: Option<String>,
-    own: Option<SlotSet>,
     entries: RwLock<Entries>,
-    /// Whether any remote supersedes this cluster. It lets [`Shards::check`] skip the lock.
-    is_superseded: AtomicBool,
+    /// Whether any remote may have taken over slots of this cluster. It lets [`Shards::check`] skip the entries.
+    has_rival: AtomicBool,
+    /// The steps of the last state in which a request was held, and when the first was.
+    pause: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Shards {
     pub(crate) fn new(sharding: &Sharding, files: ShardFiles, replica: Arc<Replica>) -> Shards {
-        let (name, map) = (sharding.name(), files.map.as_ref().map(HotReloaded::get));
-        let own = replica.engine().slots().copied();
-        let (entries, is_superseded) = Default::default();
-        let shards = Shards { files, replica, name: name.map(String::from), own, entries, is_superseded };
+        let (name, map) = (sharding.name().map(String::from), files.map.as_ref().map(HotReloaded::get));
+        let (work, entries, has_rival, pause) = Default::default();
+        let shards = Shards { files, work, replica, name, entries, has_rival, pause };
         map.iter().for_each(|map| shards.install(map));
         shards
     }
 
-    /// Returns this shard's slots, or `None` if the cluster is not a shard and only announces all slots.
-    pub(crate) fn own_slots(&self) -> Option<&SlotSet> {
-        self.own.as_ref()
+    /// Returns this cluster's slots, as far as this replica has executed the log.
+    pub(crate) fn ownership(&self) -> Arc<Ownership> {
+        self.replica.engine().store().ownership()
     }
 
-    /// Returns this cluster's part in a split, as far as this replica has executed the log.
-    pub(crate) fn state(&self) -> ShardState {
-        self.replica.engine().store().shard_state()
+    /// Completes once the ownership has another number of steps.
+    pub(crate) async fn step_after(&self, steps: u64) {
+        std::future::poll_fn(|cx| {
+            self.replica.engine().store().changes().wake_at_ownership_change(cx);
+            if self.ownership().steps == steps { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await
     }
 
-    /// Returns whether this server may accept requests for a slot. An active cluster that accepts them takes no lock.
-    pub(crate) fn check(&self, slot: Slot) -> Result<(), Redirect> {
-        if self.state() != ShardState::Active || !self.announced_slots().contains(slot) {
-            return Err(self.redirect(slot));
+    /// Returns the names of the other shards.
+    pub(crate) fn peers(&self) -> Vec<String> {
+        self.entries.read().remotes.iter().map(|remote| remote.shard.name.clone()).collect()
+    }
+
+    /// Returns the last report of another shard.
+    pub(crate) fn last_report(&self, peer: &str) -> Option<ShardReport> {
+        self.entries.read().remotes.iter().find(|remote| remote.shard.name == peer)?.report.clone()
+    }
+
+    /// Returns the name of the shard, which may be this one, that has this name or a server with this node ID.
+    pub(crate) fn find(&self, id: &[u8]) -> Option<String> {
+        let numbers = || (1..=u8::MAX).take_while(|number| ReplicaId::new(*number).is_some());
+        let matches =
+            |name: &String| name.as_bytes() == id || numbers().any(|it| reply::node_id(name, it).as_bytes() == id);
+        self.peers().into_iter().chain(self.name.clone()).find(matches)
+    }
+
+    fn routing<'a>(&'a self, own: &'a Ownership, entries: &'a Entries) -> Routing<'a> {
+        let (name, cluster) = (self.name().unwrap_or_default(), self.replica.engine().format().shape.cluster);
+        Routing { name, cluster, own, remotes: &entries.remotes }
+    }
+
+    /// Checks that this server may accept requests for a slot, if its cluster has the ownership `own`.
+    pub(crate) fn check(&self, own: &Ownership, slot: Slot) -> Result<(), Redirect> {
+        self.check_paused(own, slot)?;
+        if own.owns(slot) && !self.has_rival.load(Ordering::Relaxed) {
+            return Ok(());
         }
-        let is_rival = |remote: &Remote| remote.supersedes() && remote.shard.slots.contains(slot);
-        if self.is_superseded.load(Ordering::Relaxed) && self.entries.read().remotes.iter().any(is_rival) {
-            return Err(Redirect::Contested);
-        }
-        Ok(())
-    }
-
-    /// Returns whether [`Shards::check`] is sure to redirect none of this cluster's slots.
-    pub(crate) fn keeps_all_slots(&self) -> bool {
-        !matches!(self.state(), ShardState::Replaced(_))
-    }
-
-    /// Returns the answer to a request for a slot that this server does not serve.
-    pub(crate) fn redirect(&self, slot: Slot) -> Redirect {
         let entries = self.entries.read();
-        // A map that gives this shard's name the wrong slots would send clients back here.
-        let is_other = |it: &&Remote| it.state().is_some() || self.name.as_ref() != Some(&it.shard.name);
-        let owner = self.owner(&entries, slot).map(|index| &entries.remotes[index]).filter(is_other);
-        owner.map_or(Redirect::Down, |owner| Redirect::Moved(slot, owner.primary()))
+        let owner = match (self.routing(own, &entries).owner(slot), &own.activity) {
+            (Some(Owner::Own), _) if own.owns(slot) => return Ok(()),
+            // The source holds the requests until this shard owns the slot.
+            (_, Activity::Import(moving, _)) if moving.slots.contains(slot) => {
+                let is_source = |it: &&Remote| it.report.as_ref().is_none_or(|it| it.cluster == moving.peer_cluster);
+                entries.remotes.iter().find(|remote| remote.shard.name == moving.peer).filter(is_source)
+            }
+            (Some(Owner::Remote(index)), _) => Some(&entries.remotes[index]),
+            (Some(Owner::Own) | None, _) => None,
+        };
+        Err(owner.map_or(Redirect::Down(slot), |owner| Redirect::Moved(slot, owner.primary())))
     }
 
-    fn announced_slots(&self) -> &SlotSet {
-        self.own_slots().unwrap_or(&SlotSet::ALL)
-    }
-
-    /// Returns the index of the remote that owns a slot, if one does.
-    fn owner(&self, entries: &Entries, slot: Slot) -> Option<usize> {
-        let index = entries.remotes.iter().position(|remote| remote.shard.slots.contains(slot))?;
-        let is_own = self.announced_slots().contains(slot);
-        let has_moved = matches!(self.state(), ShardState::Replaced(_)) && entries.remotes[index].supersedes();
-        (!is_own || has_moved).then_some(index)
-    }
-
-    /// Returns the reply to a subcommand of `CLUSTER`. `local_ip` is the address at which the client reached this
-    /// machine.
-    pub(crate) fn answer(&self, query: ClusterQuery, local_ip: Option<IpAddr>) -> Frame {
-        let topology = Topology::of(&self.replica);
-        let (serving, myself) = (topology.serving(), topology.own().get());
-        let is_serving = !serving.is_empty();
-        let members = serving.into_iter().map(|(id, address)| Member { replica: id.get(), address: address.clone() });
-        let mut members: Vec<_> = members.collect();
-        // Clients expect `CLUSTER NODES` to have the answering node, even if it does not serve.
-        if !is_serving || query == ClusterQuery::Nodes && members.iter().all(|member| member.replica != myself) {
-            members.extend(topology.own_address().map(|it| Member { replica: myself, address: it.clone() }));
+    fn check_paused(&self, own: &Ownership, slot: Slot) -> Result<(), Redirect> {
+        match &own.activity {
+            _ if own.is_unconfirmed && self.name.is_some() => Err(Redirect::Unconfirmed(slot)),
+            Activity::Export(moving, Phase::Frozen | Phase::Released(_)) if moving.slots.contains(slot) => {
+                Err(Redirect::Moving(slot))
+            }
+            _ => Ok(()),
         }
-        let listings = |members| self.listings(members, myself, local_ip);
-        match query {
-            ClusterQuery::MyId => Frame::bulk(self.own_listing(members).id(myself)),
-            ClusterQuery::Info => reply::info(&listings(members), is_serving),
-            _ if !is_serving => Frame::error(refusal_text(&cut_off_refusal())),
-            ClusterQuery::Slots => reply::slots(&listings(members)),
-            ClusterQuery::Shards => reply::shards(&listings(members)),
-            ClusterQuery::Nodes => reply::nodes(&listings(members)),
-            ClusterQuery::MyShard => {
-                let name = self.name.clone().filter(|_| self.own.is_some());
-                Frame::bulk(Report { name, slots: *self.announced_slots(), state: self.state(), members }.encode())
+    }
+
+    /// Returns the time at which the requests for paused slots are no longer held.
+    fn pause_deadline(&self, own: &Ownership) -> Instant {
+        let mut pause = self.pause.lock();
+        pause.take_if(|(steps, _)| *steps != own.steps);
+        pause.get_or_insert_with(|| (own.steps, Instant::now())).1 + MAX_PAUSE
+    }
+
+    /// Returns whether a request that would get this redirect should be held.
+    pub(crate) fn hold_for(&self, redirect: &Redirect) -> Option<Hold> {
+        let own = self.ownership();
+        let is_claimed =
+            |slot| self.entries.read().remotes.iter().filter_map(Remote::ownership).any(|it| it.owns(slot));
+        match (redirect, &own.activity) {
+            (Redirect::Moving(slot) | Redirect::Unconfirmed(slot), _) => {
+                (Instant::now() < self.pause_deadline(&own)).then_some(Hold::Pause(*slot))
+            }
+            (Redirect::Down(_), _) => Some(Hold::Doubt),
+            // The owner is a guess, as it is after a restart until the other shards have answered.
+            (Redirect::Moved(slot, _), _) if !is_claimed(*slot) => Some(Hold::Doubt),
+            (Redirect::Moved(slot, _), Activity::Import(moving, _)) => {
+                moving.slots.contains(*slot).then_some(Hold::Doubt)
+            }
+            // It has taken over the slot since the check.
+            (Redirect::Moved(slot, _), _) => own.owns(*slot).then_some(Hold::Doubt),
+        }
+    }
+
+    /// Fails while the requests for any slot of a move are held.
+    pub(crate) fn check_no_pause(&self) -> Result<(), Redirect> {
+        let own = self.ownership();
+        let slot = own.current_move().and_then(|moving| moving.slots.iter().next());
+        let paused = slot.and_then(|slot| self.check_paused(&own, slot).err());
+        paused.filter(|redirect| self.hold_for(redirect).is_some()).map_or(Ok(()), Err)
+    }
+
+    /// Completes once a slot is no longer paused, or its requests are no longer held.
+    pub(crate) async fn await_resumption(&self, slot: Slot) {
+        loop {
+            let own = self.ownership();
+            if self.check_paused(&own, slot).is_ok()
+                || tokio::time::timeout_at(self.pause_deadline(&own).into(), self.step_after(own.steps)).await.is_err()
+            {
+                return;
             }
         }
     }
 
-    fn own_listing(&self, members: Vec<Member>) -> Listing {
-        Listing::new(self.name.as_deref().unwrap_or_default(), self.announced_slots(), members)
+    /// Returns the reply that makes a client repeat a request which the shard has not served after all.
+    pub(crate) fn repeat(&self, slot: Slot) -> Redirect {
+        if let Err(moved @ Redirect::Moved(..)) = self.check(&self.ownership(), slot) {
+            return moved;
+        }
+        let primary = self.members(&Topology::of(&self.replica), None).into_iter().next();
+        primary.map_or(Redirect::Moving(slot), |primary| Redirect::Moved(slot, primary.address))
     }
 
-    /// Lists this cluster, which has these members, and the other shards that own slots.
-    fn listings(&self, mut members: Vec<Member>, myself: u8, local_ip: Option<IpAddr>) -> Vec<Listing> {
-        let entries = self.entries.read();
-        for member in members.iter_mut().filter(|member| member.has_wildcard()) {
-            match (&entries.own, local_ip) {
+    /// Returns the members that serve, the primary first, at the addresses that clients should use.
+    fn members(&self, topology: &Topology, local_ip: Option<IpAddr>) -> Vec<Member> {
+        let serving = topology.serving().into_iter().map(|(id, address)| self.member(id.get(), address, local_ip));
+        serving.collect()
+    }
+
+    fn member(&self, replica: u8, address: &Endpoint, local_ip: Option<IpAddr>) -> Member {
+        let mut member = Member { replica, address: address.clone() };
+        if member.has_wildcard() {
+            match (&self.entries.read().own, local_ip) {
                 // The other shards name this address too.
                 (Some(own), _) => member.address = own.servers[0].endpoint(),
                 (None, Some(ip)) => member.address.host = ip.to_string(),
                 (None, None) => {}
             }
         }
-        let mut own = self.own_listing(members);
+        member
+    }
+
+    /// Returns the reply to a subcommand of `CLUSTER`. `local_ip` is the address at which the client reached this
+    /// machine.
+    pub(crate) fn answer(&self, query: ClusterQuery, local_ip: Option<IpAddr>) -> Frame {
+        let (topology, name) = (Topology::of(&self.replica), self.name().unwrap_or_default());
+        let (mut members, myself) = (self.members(&topology, local_ip), topology.own().get());
+        let is_serving = !members.is_empty();
+        // Clients expect `CLUSTER NODES` to have the answering node, even if it does not serve.
+        if !is_serving || query == ClusterQuery::Nodes && members.iter().all(|member| member.replica != myself) {
+            members.extend(topology.own_address().map(|address| self.member(myself, address, local_ip)));
+        }
+        let listings = |members| self.listings(members, myself);
+        match query {
+            ClusterQuery::MyId => Frame::bulk(reply::node_id(name, myself)),
+            ClusterQuery::Info => reply::info(&listings(members), is_serving),
+            _ if !is_serving => Frame::error(refusal_text(&cut_off_refusal())),
+            ClusterQuery::Slots => reply::slots(&listings(members)),
+            ClusterQuery::Shards => reply::shards(&listings(members)),
+            ClusterQuery::Nodes => reply::nodes(&listings(members)),
+            ClusterQuery::Migrations => reply::migrations(name, &self.ownership()),
+            ClusterQuery::MyShard => {
+                let (name, cluster) = (self.name.clone(), self.replica.engine().format().shape.cluster);
+                let (ownership, progress) = (self.ownership(), self.work.lock().progress);
+                Frame::bulk(ShardReport { name, cluster, ownership, progress, members }.encode())
+            }
+        }
+    }
+
+    /// Lists this cluster, which has these members, and the other shards that own slots or can take some.
+    fn listings(&self, members: Vec<Member>, myself: u8) -> Vec<Listing> {
+        let (ownership, entries) = (self.ownership(), self.entries.read());
+        let mut own = Listing::new(self.name().unwrap_or_default(), members);
         own.myself = Some(myself);
         let mut others = Vec::from_iter(entries.remotes.iter().map(|remote| {
-            let mut listing = Listing::new(&remote.shard.name, &remote.shard.slots, remote.members());
+            let mut listing = Listing::new(&remote.shard.name, remote.members());
             listing.is_unreachable = matches!(remote.contact, Contact::Lost(_));
             listing
         }));
-        // The owner can change only where a range of some shard begins or ends.
-        let sets = entries.remotes.iter().map(|remote| &remote.shard.slots).chain([self.announced_slots()]);
-        let edges = sets.flat_map(SlotSet::ranges).flat_map(|range| [range.first.get(), range.last.get() + 1]);
-        let mut edges: Vec<u16> = edges.collect();
-        edges.sort_unstable();
-        edges.dedup();
-        for (first, last) in edges.windows(2).filter_map(|pair| Slot::new(pair[0]).zip(Slot::new(pair[1] - 1))) {
-            let ranges = &mut self.owner(&entries, first).map_or(&mut own, |index| &mut others[index]).ranges;
-            match ranges.last_mut() {
-                Some(range) if range.last.get() + 1 == first.get() => range.last = last,
-                _ => ranges.push(SlotRange { first, last }),
+        for (range, owner) in self.routing(&ownership, &entries).ranges() {
+            match owner {
+                Some(Owner::Own) => own.ranges.push(range),
+                Some(Owner::Remote(index)) => others[index].ranges.push(range),
+                None => {}
             }
         }
-        others.retain(|listing| !listing.ranges.is_empty());
-        others.push(own);
+        let is_listed = |(listing, remote): &(Listing, &Remote)| {
+            !listing.ranges.is_empty() || remote.contact == Contact::Established
+        };
+        let others = others.into_iter().zip(&entries.remotes).filter(is_listed).map(|(listing, _)| listing);
+        let mut all = Vec::from_iter(others.chain([own]));
         // Every server lists the shards in the same order.
-        others.sort_by_key(|listing| listing.ranges.first().map(|range| range.first));
-        others
+        all.sort_by_key(|listing| (listing.ranges.is_empty(), listing.ranges.first().map(|range| range.first)));
+        all
     }
 
-    /// Returns whether clients are sent to a remote, or wait for it. Otherwise it is a part of a split that has not
-    /// begun, and need not exist yet.
-    fn needs(&self, remote: &Remote) -> bool {
-        self.state() != ShardState::Active || !self.announced_slots().includes(&remote.shard.slots)
-    }
-
-    /// Returns what is wrong with the map and the polls.
+    /// Returns what is wrong with the map, the polls and the slots.
     pub(crate) fn problems(&self) -> Problems {
-        let entries = self.entries.read();
-        let Entries { remotes, fetch_errors, .. } = &*entries;
-        let replaced = remotes.iter().find(|remote| matches!(remote.state(), Some(ShardState::Replaced(_))));
-        let outdated = || replaced.map(|it| format!("shard {} has been split: install the new map", it.shard.name));
+        let (own, entries) = (self.ownership(), self.entries.read());
         let poll = |remote: &Remote| match &remote.contact {
             Contact::Lost(error) => (remote.shard.name.clone(), Some(error.clone())),
             Contact::Awaited | Contact::Established => {
-                (remote.shard.name.clone(), fetch_errors.get(&remote.shard.name).cloned())
+                (remote.shard.name.clone(), entries.fetch_errors.get(&remote.shard.name).cloned())
             }
         };
+        let unassigned = self.routing(&own, &entries).ranges().into_iter().filter(|(_, owner)| owner.is_none());
         Problems {
-            map: self.files.map.as_ref().and_then(HotReloaded::error).or_else(outdated),
-            polls: remotes.iter().filter(|remote| self.needs(remote)).map(poll).collect(),
+            map: self.files.map.as_ref().and_then(HotReloaded::error),
+            polls: entries.remotes.iter().map(poll).collect(),
+            unassigned: unassigned.flat_map(|(range, _)| range.iter()).collect(),
+            step: self.work.lock().error.clone(),
         }
     }
 
-    /// Describes a shard that has taken over slots for which this cluster is active too, if there is one.
+    /// Describes a shard that has taken over slots which this cluster owns too, if there is one.
     pub(crate) fn overlap(&self) -> Option<String> {
-        let entries = self.entries.read();
-        let rival = entries.remotes.iter().find(|remote| remote.supersedes() && self.state() == ShardState::Active)?;
-        let Shard { name, slots, .. } = &rival.shard;
-        Some(format!("shard {name} serves slots {slots}, of which this cluster has some too; this server refuses them"))
-    }
-
-    /// Blocks, for a limited time, until the shards that the map gives this cluster's slots to have been polled.
-    /// Otherwise a cluster that was restored from before its split would accept writes after each start.
-    pub(crate) fn wait_for_successors(&self) {
-        let deadline = Instant::now() + 2 * link::OPEN_TIMEOUT;
-        let is_awaited =
-            |it: &Remote| it.contact == Contact::Awaited && it.shard.slots.overlaps(self.announced_slots());
-        while self.entries.read().remotes.iter().any(is_awaited) && Instant::now() < deadline {
-            std::thread::sleep(POLL_INTERVAL / 10);
-        }
+        // A replica may see the target of a move own the slots before it executes their release.
+        let own = Some(self.ownership()).filter(|own| own.current_move().is_none() && !own.is_unconfirmed)?;
+        self.entries.read().remotes.iter().find_map(|remote| {
+            let slots = Some(remote.rival_of(&own)?.owned()).filter(|slots| slots.overlaps(&own.owned()))?;
+            Some(format!("shard {} owns slots {} too", remote.shard.name, slots.intersection(&own.owned())))
+        })
     }
 
     /// Follows the map, polls its other shards and fetches their messages. Runs until the event loop ends.
@@ -289,7 +389,7 @@ impl Shards {
     }
 
     fn install(&self, map: &ShardMap) {
-        let is_own = |shard: &&Shard| self.name.as_ref() == Some(&shard.name) && self.own == Some(shard.slots);
+        let is_own = |shard: &&Shard| self.name.as_ref() == Some(&shard.name);
         self.update(|entries| {
             let others = map.shards().iter().filter(|shard| !is_own(shard));
             let remotes = others.map(|shard| Remote::new(shard, &entries.remotes)).collect();
@@ -300,14 +400,16 @@ impl Shards {
     fn update(&self, change: impl FnOnce(&mut Entries)) {
         let mut entries = self.entries.write();
         change(&mut entries);
-        self.is_superseded.store(entries.remotes.iter().any(Remote::supersedes), Ordering::Relaxed);
+        let own = self.ownership();
+        let mut rivals = entries.remotes.iter().filter_map(|remote| remote.rival_of(&own));
+        self.has_rival.store(rivals.any(|rival| rival.owned().overlaps(&own.owned())), Ordering::Relaxed);
     }
 
     /// Passes the messages of the remote with this index to the broker, while that has subscribers.
     async fn fetch_messages(self: Arc<Self>, index: usize, broker: Arc<Broker>, cursor: Rc<Cell<Option<Start>>>) {
         let (shard, limiter) = (self.entries.read().remotes[index].shard.name.clone(), LogLimiter::default());
         let (mut fetcher, mut has_failed) = (Fetcher::new(&self.files.connector, &broker, &shard, &cursor), false);
-        while self.name.as_ref() != Some(&shard) {
+        loop {
             if has_failed && !broker.needs_fetches() {
                 self.update(|entries| _ = entries.fetch_errors.remove(&shard));
             }
@@ -353,21 +455,17 @@ impl Shards {
             match poller.poll(&remote).await {
                 PollOutcome::Unchanged => {}
                 PollOutcome::Changed(report) => {
-                    let (primary, state) = (&report.members[0].address, report.state);
-                    let was_known = remote.contact == Contact::Established && remote.state() == Some(state);
-                    if !was_known || remote.primary() != *primary {
-                        tracing::info!(shard, %primary, state = state.name(), "status of another shard received");
+                    let (primary, slots) = (&report.members[0].address, report.ownership.owned());
+                    let has_slots = remote.ownership().is_some_and(|known| known.owned() == slots);
+                    if remote.contact != Contact::Established || !has_slots || remote.primary() != *primary {
+                        tracing::info!(shard, %primary, %slots, "status of another shard received");
                     }
-                    remote.record(report, self.announced_slots());
+                    (remote.report, remote.contact) = (Some(report), Contact::Established);
                     self.update(|entries| entries.remotes[index] = remote.clone());
                 }
                 PollOutcome::Failed(error) => {
-                    if limiter.may_log() && self.needs(&remote) {
+                    if limiter.may_log() {
                         tracing::warn!("cannot poll shard {shard}, so its last known primary stays in use: {error}");
-                    }
-                    // The operator ends an overlap by stopping the other shard and reloading the map.
-                    if remote.contact == Contact::Awaited && self.state() == ShardState::Active {
-                        remote.forget_overlap();
                     }
                     remote.contact = Contact::Lost(error);
                     self.update(|entries| entries.remotes[index] = remote.clone());

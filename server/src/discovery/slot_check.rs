@@ -1,4 +1,4 @@
-//! Decides whether a shard serves a request (P2): its keys and sharded channels must all be in one slot of this shard.
+//! Decides whether a shard serves a request (C2): its keys and sharded channels must all be in one slot of this shard.
 //!
 //! The keys are those that the request [needs permission](Needs) for, so no command can reach a key that is not
 //! checked. A request with invalid arguments has no effect anywhere. As in Valkey, it is still redirected by the key
@@ -21,11 +21,7 @@ use skink_engine::key::slot::{Slot, hash_tag};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use thiserror::Error;
-
-/// How often the server checks whether its sharded channels have moved.
-const CHANNEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The slots of some keys or sharded channels.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -211,22 +207,28 @@ impl SlotCheck {
     }
 
     pub(crate) fn is_shard(&self) -> bool {
-        self.shards.own_slots().is_some()
+        self.shards.ownership().is_shard()
     }
 
     pub(crate) fn judge(&self, Reach { slots, violation }: Reach) -> Verdict {
         let crossing = matches!(slots, Slots::Several(..)).then_some(Violation::CrossSlot);
-        if crossing.is_some() && self.is_shard() {
+        let own = self.shards.ownership();
+        if crossing.is_some() && own.is_shard() {
             return Verdict::Refuse(Violation::CrossSlot);
         }
-        if let Some(Err(redirect)) = slots.first().map(|slot| self.shards.check(slot)) {
+        if let Some(Err(redirect)) = slots.first().map(|slot| self.shards.check(&own, slot)) {
             return Verdict::Redirect(redirect);
         }
-        match (crossing.or(violation), self.shards.own_slots()) {
-            (None, _) => Verdict::Accept,
-            (Some(violation), Some(_)) => Verdict::Refuse(violation),
-            (Some(violation), None) => Verdict::Tolerate(violation),
+        match crossing.or(violation) {
+            None => Verdict::Accept,
+            Some(violation) if own.is_shard() => Verdict::Refuse(violation),
+            Some(violation) => Verdict::Tolerate(violation),
         }
+    }
+
+    /// See [`Shards::check_no_pause`].
+    pub(crate) fn check_no_pause(&self) -> Result<(), Redirect> {
+        self.shards.check_no_pause()
     }
 
     /// Counts a tolerated request, and logs a sample of each kind.
@@ -250,23 +252,28 @@ impl SlotCheck {
         fields.map(|(name, tolerated)| (name, tolerated.count.load(Ordering::Relaxed).to_string()))
     }
 
-    /// Returns those of a client's sharded channels that another cluster now serves.
-    pub(crate) fn moved<'a>(&self, channels: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
-        if self.shards.keeps_all_slots() {
+    /// Returns those of a client's sharded channels that another shard now serves. `checked_at` has the steps of the
+    /// ownership at the previous call for that client, and is updated.
+    pub(crate) fn moved<'a>(&self, channels: impl Iterator<Item = &'a Bytes>, checked_at: &mut u64) -> Vec<Bytes> {
+        let own = self.shards.ownership();
+        if std::mem::replace(checked_at, own.steps) == own.steps {
             return Vec::new();
         }
-        let has_moved = |channel: &&Bytes| matches!(self.shards.check(Slot::of(channel)), Err(Redirect::Moved(..)));
-        channels.filter(has_moved).cloned().collect()
+        // Until the target owns a released slot, it would send the subscriber back.
+        let is_moving = |slot| own.current_move().is_some_and(|moving| moving.slots.contains(slot));
+        let has_moved = |slot| !own.owns(slot) && !is_moving(slot);
+        channels.filter(|channel| has_moved(Slot::of(channel))).cloned().collect()
     }
 
-    /// Wakes the subscribers while slots may be moving, so that they look for [moved](SlotCheck::moved) channels. This
+    /// Wakes the subscribers after each step of a move, so that they look for [moved](SlotCheck::moved) channels. This
     /// never returns.
     pub(crate) async fn watch_channels(&self, broker: &Broker) {
         loop {
-            tokio::time::sleep(CHANNEL_CHECK_INTERVAL).await;
-            if !self.shards.keeps_all_slots() && broker.name_count(SubscriptionKind::Shard) > 0 {
+            let steps = self.shards.ownership().steps;
+            if broker.name_count(SubscriptionKind::Shard) > 0 {
                 broker.wake_subscribers();
             }
+            self.shards.step_after(steps).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::discovery::shards::Redirect;
 use crate::discovery::slot_check::{Reach, SlotCheck, Slots, Verdict, Violation};
-use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError};
+use crate::redis::{self, CommandSpec, ConnectionRequest, Flags, Request, RequestError, ScriptRequest};
 use crate::statement::Statement;
 use skink_engine::command::{Access, Action, CommandError, Plan};
 use skink_engine::key::slot::Slot;
@@ -128,7 +128,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Checks that this shard serves the request (P2).
+    /// Checks that this shard serves the request (C2).
     #[inline]
     pub(super) fn check_slots(&self, arrival: &mut Arrival) -> Result<Placement, Rejection> {
         match (&self.server.slot_check, self.origin) {
@@ -207,6 +207,12 @@ fn place_request(check: &SlotCheck, arrival: &mut Arrival, transaction: Option<S
         Ok(request) => Reach::of_request(arrival.spec, request),
         Err(_) => arrival.listed_slots.into(),
     };
+    // A script that declares no key may use any slot.
+    if let (Ok(Request::Script { request: ScriptRequest::Run { .. }, .. }), Slots::None) =
+        (&arrival.request, reach.slots)
+    {
+        check.check_no_pause().map_err(Rejection::Redirect)?;
+    }
     match judge(check, reach) {
         // As in Valkey, these are errors in the arguments, which do not abort a transaction.
         Err(Rejection::Violation(violation @ (Violation::OtherDatabase | Violation::SortBy | Violation::SortGet)))
@@ -237,7 +243,7 @@ fn place_in_script(
     if may_cross_slots && check.is_shard() && before != Slots::None {
         return match (judge(check, reach), reach.slots) {
             // A client would follow `MOVED`, and then be sent back for the earlier keys.
-            (Err(Rejection::Redirect(Redirect::Moved(..))), Slots::One(slot)) => {
+            (Err(Rejection::Redirect(Redirect::Moved(..))), Slots::One(slot)) if before.first() != Some(slot) => {
                 Err(Rejection::ScriptLeavesShard { slot, name: name_in(slot) })
             }
             (result, _) => result.map(|placement| Placement { slots: before, ..placement }),

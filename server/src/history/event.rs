@@ -41,7 +41,7 @@ pub(crate) enum Kind {
     Redelivery,
     /// A call exceeded a limit, or was killed.
     Abort,
-    /// The replica's shard state has changed.
+    /// The shard's slots have changed, or a move has taken a step.
     Shard,
 }
 

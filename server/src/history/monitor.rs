@@ -1,7 +1,7 @@
 //! Turns changes in the replica's published state into events, so that the replica knows nothing of the history.
 
 use super::{Event, History, Kind};
-use skink_engine::command::ShardState;
+use skink_engine::command::{Activity, EndedMove, Ownership};
 use skink_engine::position::Instance;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::recovery::{RecoveryReport, RecoveryState};
@@ -23,6 +23,7 @@ pub(crate) struct Monitor {
     recovery: (RecoveryState, Option<Duration>),
     /// The repairs that the history has.
     repairs: Arc<RepairLog>,
+    ownership: Arc<Ownership>,
 }
 
 impl Monitor {
@@ -34,6 +35,7 @@ impl Monitor {
             checkpoint_due: Instant::now(),
             recovery: Default::default(),
             repairs: Arc::default(),
+            ownership: replica.engine().store().ownership(),
         }
     }
 
@@ -59,9 +61,8 @@ impl Monitor {
             self.checkpoint_due = Instant::now() + CHECKPOINT_INTERVAL;
             record(Kind::Checkpoint, format!("durable at instance {}", self.checkpoint));
         }
-        for state in replica.engine().store().take_shard_states() {
-            let effect = if state == ShardState::Active { "accepts" } else { "refuses" };
-            let detail = format!("the shard state is {state}, so this replica {effect} data requests");
+        let previous = std::mem::replace(&mut self.ownership, replica.engine().store().ownership());
+        for detail in describe_steps(&previous, &self.ownership) {
             tracing::info!("{detail}");
             record(Kind::Shard, detail);
         }
@@ -111,4 +112,26 @@ fn describe(report: &RecoveryReport) -> Option<String> {
         }),
     ];
     Some(parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
+}
+
+/// Describes what has happened to the shard's slots between two polls.
+fn describe_steps(previous: &Ownership, current: &Ownership) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(EndedMove { moved, failure }) =
+        current.last_move.as_ref().filter(|_| current.last_move != previous.last_move)
+    {
+        let outcome = failure.as_ref().map_or("has finished".into(), |reason| format!("was aborted: {reason}"));
+        lines.push(format!("the move of slots {} to shard {} {outcome}", moved.slots, moved.peer));
+    }
+    if let Some(slots) = current.slots.as_ref().filter(|_| current.slots != previous.slots) {
+        lines.push(if slots.is_empty() {
+            "this shard owns no slots".into()
+        } else {
+            format!("this shard owns slots {slots}")
+        });
+    }
+    if current.activity != previous.activity && current.activity != Activity::Idle {
+        lines.push(format!("this shard is {}", current.activity));
+    }
+    lines
 }

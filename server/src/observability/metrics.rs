@@ -115,8 +115,9 @@ fn repairs(page: &mut Page, server: &ServerContext) -> fmt::Result {
 
 fn shards(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let Some(problems) = server.shards.as_ref().map(|shards| shards.problems()) else { return Ok(()) };
-    let help = "1 while the shard map cannot be reloaded, or names a shard that has been split.";
+    let help = "1 while the shard map cannot be reloaded.";
     page.gauge("skink_shard_map_stale", help, u32::from(problems.map.is_some()))?;
+    page.gauge("skink_slots_unassigned", "Hash slots that no shard owns.", problems.unassigned.len() as u32)?;
     let polls = problems.polls.iter().map(|(name, error)| (name, u64::from(error.is_some())));
     page.family(("skink_shard_unreachable", MetricType::Gauge, "shard"), "1 while polling this shard fails.", polls)
 }

@@ -2,11 +2,12 @@
 
 use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
 use super::{
-    AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape, TrackingRequest,
+    AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape, SlotRequest,
+    TrackingRequest,
 };
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
-use skink_engine::command::{Command, Plan, SplitId, SplitStep};
+use skink_engine::command::{Command, Plan};
 use skink_engine::key::slot::Slot;
 use skink_engine::key::{SegmentId, Space};
 use skink_replication::paxos::MembershipChange;
@@ -116,6 +117,8 @@ pub enum ConnectionRequest {
     CursorNext,
     /// `BACKUP`.
     Backup(BackupRequest),
+    /// No client sends this. It waits on behalf of the connection's held request, and then passes that to the gate again.
+    Resume,
 }
 
 /// A request that involves no keys, leaves the server unchanged, and is answered with one value.
@@ -212,8 +215,8 @@ pub enum AdminRequest {
     ChangeMembers(MembershipChange),
     /// `UPGRADE FINALIZE`: answer with OK when this replica has the newest cluster version.
     FinalizeUpgrade,
-    /// `SHARD`: take this step of this split, and answer with OK when this replica has executed it.
-    ChangeShard(SplitStep, SplitId),
+    /// A subcommand of `CLUSTER` that changes which shard owns slots.
+    Slots(SlotRequest),
     /// `BGSAVE`: begin a checkpoint, answer with the status `Background saving started`.
     BackgroundSave,
     /// `WAIT` or `WAITAOF`: wait for earlier writes to be replicated; answer with the number of other replicas known to

@@ -5,11 +5,12 @@ use crate::activity::tracking::read_keys;
 use crate::auth::denials::Denial;
 use crate::auth::user::User;
 use crate::context::ServerContext;
+use crate::discovery::shards::Redirect;
 use crate::discovery::slot_check::{Slots, Violation};
 use crate::gate::{self, Arrival, Caller, Origin, Rejection};
 use crate::history::{Event, Kind};
 use crate::observability::queries;
-use crate::proxy::errors::report_condition;
+use crate::proxy::errors::{command_error_text, report_condition};
 use crate::redis::{
     self, AdminRequest, ConnectionRequest, LocalRequest, PubSubRequest, Question, Request, RequestError, Shape,
 };
@@ -106,6 +107,10 @@ impl Execution<'_> {
     pub(super) fn on_draft<T>(&mut self, with: impl FnOnce(&mut Draft) -> Result<T, DraftError>) -> Result<T, Abort> {
         with(self.draft).or_else(|error| match error {
             DraftError::OverLimit(text) => Err(Abort::Rejected(text)),
+            DraftError::NotServed(CommandError::NotServed(slot)) => {
+                Err(Abort::Unavailable(self.environment.server()?.not_served(slot)))
+            }
+            DraftError::NotServed(error) => Err(Abort::Unavailable(command_error_text(&error))),
             // The round discards this reply, and the call runs again.
             DraftError::Conflict => Err(Abort::Unavailable(format!("TRYAGAIN {error}"))),
             DraftError::Fault(fault) => Err(match report_condition(&self.environment.server()?.replica, &fault) {
@@ -183,6 +188,9 @@ impl ScriptHost<'_, '_> {
                 denial => format!("ERR ACL failure in script: {}", denial.without_code()),
             }),
             Rejection::NotInScripts | Rejection::ReadOnlyScript => Frame::error(rejection.to_string()),
+            Rejection::Redirect(Redirect::Moving(slot)) => {
+                return Err(Abort::Unavailable(self.execution.environment.server()?.not_served(slot)));
+            }
             rejection => return Err(abort_for(rejection)),
         })
     }
@@ -288,7 +296,7 @@ fn over_limit(error: &CommandError) -> Abort {
 }
 
 /// Ends a call whose command the gate has refused. The script must not catch that, because it would end with half of
-/// its effects (L5, P2).
+/// its effects (L5, C2).
 fn abort_for(rejection: Rejection) -> Abort {
     match rejection {
         Rejection::Limit(error) => over_limit(&error),

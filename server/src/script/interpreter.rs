@@ -8,7 +8,6 @@ use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::discovery::slot_check::Slots;
-use crate::proxy::errors::command_error_text;
 use crate::redis::{RequestError, ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
@@ -189,9 +188,6 @@ impl<'a> CallRun<'a> {
 
     /// `check` is an empty transaction that aborts if a watched key has changed.
     fn body(&mut self, check: &Command, body: Body) -> Result<(), Abort> {
-        // No round follows an unexecuted change of the shard state.
-        let is_active = self.execution.environment.server()?.replica.engine().store().check_active();
-        is_active.map_err(|error| Abort::Unavailable(command_error_text(&error)))?;
         self.has_watched_key_changed = !check.preconditions().is_empty()
             && !matches!(self.execution.on_draft(|draft| draft.evaluate(check))?, Reply::Transaction(_));
         match body {

@@ -7,7 +7,7 @@ use crate::activity::health::HealthReports;
 use crate::config::SentinelAuth;
 use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIME, FINISHING_TIME};
 use crate::connection::drain::Stage;
-use crate::connection::{Connection, SentinelConnection, ThreadContext, deliveries};
+use crate::connection::{Connection, SentinelConnection, ThreadContext, deliveries, moves};
 use crate::context::ServerContext;
 use crate::discovery::failover::{Failover, cut_off_refusal, cut_off_uncertainty};
 use crate::discovery::sentinel::Sentinel;
@@ -94,6 +94,7 @@ pub fn run(
         let confirmations = tokio::task::spawn_local(deliveries::confirm(Rc::clone(&context)));
         if is_first {
             tokio::task::spawn_local(deliveries::return_overdue(Rc::clone(&context)));
+            tokio::task::spawn_local(moves::run(Rc::clone(&context)));
         }
         while let Some(Accepted { socket, slot, sentinel }) = sockets.recv().await {
             context.counters.connections.add(u64::from(sentinel.is_none()));

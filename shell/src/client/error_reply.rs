@@ -7,7 +7,7 @@ use skink_server::redis::RESULT_TOO_LARGE;
 pub enum ErrorCode {
     /// `ERR`: the request is invalid, or exceeds a limit.
     Generic,
-    /// `CLUSTERDOWN`: the replica cannot reach a quorum, or its cluster is stopped for a split.
+    /// `CLUSTERDOWN`: the replica cannot reach a quorum, or no shard serves the slot.
     ClusterDown,
     /// `CROSSSLOT`: the keys of the request have different slots.
     CrossSlot,
@@ -87,6 +87,15 @@ impl GenericError {
             None
         }
     }
+}
+
+/// Returns whether an error reply to a change of slots may be gone when the request is repeated. All have the code `ERR`.
+pub fn is_transient_for_slots(error: &str) -> bool {
+    use ErrorCode::{ClusterDown, Loading, TryAgain, Uncertain};
+    [error, without_code(error)]
+        .iter()
+        .any(|it| matches!(ErrorCode::of(it), ClusterDown | Loading | TryAgain | Uncertain))
+        || [" does not answer: ", "; wait until ", "; try again"].iter().any(|words| error.contains(words))
 }
 
 /// Returns an error reply without its first word.

@@ -3,7 +3,6 @@
 use super::shards::ShardName;
 use super::{Client, Reply};
 use crate::terminal::sanitize::sanitize;
-use skink_engine::command::ShardState;
 use skink_engine::version::{ClusterVersion, UnsupportedVersion};
 
 /// A server's reply to `INFO`.
@@ -62,12 +61,6 @@ impl Info {
     pub fn shard(&self) -> Option<ShardName> {
         let slots = self.field("shard_slots")?.parse().ok()?;
         Some(ShardName { name: self.field("shard_name").unwrap_or_default(), slots })
-    }
-
-    /// Returns the cluster's part in a split. A server that reports none is active.
-    pub fn shard_state(&self) -> ShardState {
-        let split = self.field("shard_split").and_then(|split| split.parse().ok());
-        self.field("shard_state").and_then(|name| ShardState::from_parts(&name, split)).unwrap_or_default()
     }
 
     /// Returns the number of keys in database 0, which is the only one of a shard.

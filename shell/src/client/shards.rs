@@ -23,8 +23,13 @@ pub struct ShardName {
 
 impl fmt::Display for ShardName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "shard {} (slots {})", self.name, self.slots)
+        write!(f, "shard {} (slots {})", self.name, or_none(&self.slots))
     }
+}
+
+/// Formats slots for people, who would overlook an empty text.
+pub fn or_none(slots: &SlotSet) -> String {
+    if slots.is_empty() { "none".into() } else { slots.to_string() }
 }
 
 /// Which keys a server has.
@@ -54,7 +59,7 @@ impl Coverage {
     /// Returns a warning if `subject`, which the server at `address` has produced, leaves out other shards.
     pub fn warning(&self, subject: &str, address: &str) -> Option<String> {
         let shard = match self {
-            Coverage::Shard(shard) if shard.slots != SlotSet::ALL => shard.to_string(),
+            Coverage::Shard(shard) if shard.slots != SlotSet::all() => shard.to_string(),
             Coverage::Unknown => format!("the shard of {address}, if there are several"),
             Coverage::All | Coverage::Shard(_) => return None,
         };
@@ -74,8 +79,6 @@ pub struct Shard {
     pub servers: Vec<String>,
     /// Whether the server that was asked is one of them.
     pub is_own: bool,
-    /// Whether that server cannot reach its primary.
-    pub is_unreachable: bool,
     /// Whether a slot is moving from or to it. Only its primary reports that.
     pub is_resharding: bool,
 }
@@ -129,7 +132,6 @@ fn parse_nodes(text: &str, asked: &str) -> Option<Vec<Shard>> {
         let has = |flag| flags.split(',').any(|it| it == flag);
         let shard = shards.entry(if *primary == "-" { id } else { primary }).or_default();
         shard.is_own |= has("myself");
-        shard.is_unreachable |= has("master") && (has("fail?") || has("fail"));
         if let Some(address) = if has("myself") { Some(asked.to_string()) } else { node_address(address) } {
             shard.servers.insert(if has("master") { 0 } else { shard.servers.len() }, address);
         } else if has("master") {

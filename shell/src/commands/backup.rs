@@ -1,18 +1,23 @@
-//! `skink backup`: copies a server's checkpoint into a backup repository, once or periodically.
+//! `skink backup`: copies a server's checkpoint, or one of each shard, into a backup repository, once or periodically.
 //!
 //! The process may be killed at any point, so it handles no signals: the next run resumes.
 
 mod remote;
+mod set;
 
-use crate::client::{Access, AccessError, ClientError, Connector, ErrorCode, GenericError};
+use crate::client::deployment::{self, ShardLink};
+use crate::client::info::Info;
+use crate::client::{Access, AccessError, Client, ClientError, Connector, ErrorCode, GenericError};
 use crate::commands::verify::bytes;
 use crate::config::cli::BackupArguments;
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::report;
 use remote::Remote;
-use skink_engine::backup::repository::{Added, Repository};
+use skink_engine::backup::repository::{self, Added, Repository};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
+use skink_engine::key::slot::SlotSet;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use thiserror::Error;
@@ -42,6 +47,18 @@ pub enum BackupError {
     /// The repository cannot be used, or what arrived is invalid.
     #[error(transparent)]
     Repository(Fault),
+    /// One shard has failed, so none has a new backup.
+    #[error("cannot back up shard {0}, so no shard was backed up")]
+    Shard(String, #[source] Box<BackupError>),
+    /// The checkpoints of the shards do not have each slot exactly once.
+    #[error("no shard was backed up, because {0}; run skink status")]
+    Incomplete(String),
+    /// The server is a shard's, but did not list the others.
+    #[error("{0} has only slots {1}, and did not list the other shards; this user needs the permission for INFO")]
+    Unlisted(String, SlotSet),
+    /// The folder has shards, but the server is not a shard's.
+    #[error("{0} holds the backups of shards, but the server is not a shard; choose another folder")]
+    HasShards(String),
     /// The backup is complete, but older ones were not removed.
     #[error("the backup is complete, but old backups cannot be removed")]
     Prune(#[source] Fault),
@@ -64,6 +81,8 @@ impl BackupError {
             BackupError::Connect(ClientError::NeedsPassword { .. }) => false,
             BackupError::Connect(ClientError::Refused { text, .. }) | BackupError::Refused(text) => !is_denied(text),
             BackupError::Connect(_) | BackupError::Interrupted(_) => true,
+            BackupError::Incomplete(_) => true,
+            BackupError::Shard(_, error) => error.is_outage(),
             _ => false,
         }
     }
@@ -115,15 +134,37 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
     let started = Instant::now();
     // The password file is read anew each time, so that a periodic backup follows a change of password.
     let connector = Connector::new(&arguments.from, &arguments.access)?;
+    let (added, keys) = match from_any(&connector, |server| fetch(repository, &connector, server, &arguments.to))? {
+        Fetched::Cluster(added, keys) => (added, keys),
+        Fetched::Shards(shards) => return set::back_up(repository, &shards, arguments, started),
+    };
+    finish(repository, &added, keys, arguments, started)
+}
+
+/// Tries the servers in order, with a warning for each that fails before the last.
+fn from_any<T>(
+    connector: &Connector,
+    attempt: impl Fn(&(String, Access)) -> Result<T, BackupError>,
+) -> Result<T, BackupError> {
     let Some((last, others)) = connector.servers().split_last() else { unreachable!("a list has a server") };
     let from_other = others.iter().find_map(|server| {
         let warn = |error: &BackupError| {
             let cause = if let BackupError::Interrupted(cause) = error { cause.to_string() } else { error.to_string() };
             report::warn(&format!("trying the next server after {}: {cause}", server.0));
         };
-        fetch(repository, server).inspect_err(warn).ok()
+        attempt(server).inspect_err(warn).ok()
     });
-    let (added, keys) = from_other.map_or_else(|| fetch(repository, last), Ok)?;
+    from_other.map_or_else(|| attempt(last), Ok)
+}
+
+/// Reports a backup that was added, and prunes its repository.
+fn finish(
+    repository: &Repository,
+    added: &Added,
+    keys: u64,
+    arguments: &BackupArguments,
+    started: Instant,
+) -> Result<ExitCode, BackupError> {
     for fault in &added.damage {
         report::warn(&format!("{fault}; older backups may share the corruption, but the new backup is complete"));
     }
@@ -147,11 +188,44 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
     pruned.map(|_| written).map_err(|fault| BackupError::Prune(fault.into_final()))
 }
 
-/// Adds a backup from one server, and also returns its number of keys.
-fn fetch(repository: &Repository, (address, access): &(String, Access)) -> Result<(Added, u64), BackupError> {
-    let (mut remote, manifest) = Remote::begin(address, access)?;
+/// What one server has given.
+enum Fetched {
+    /// A backup of its unsharded cluster, and its number of keys.
+    Cluster(Added, u64),
+    /// The list of all shards.
+    Shards(Vec<ShardLink>),
+}
+
+fn fetch(
+    repository: &Repository,
+    connector: &Connector,
+    server: &(String, Access),
+    folder: &Path,
+) -> Result<Fetched, BackupError> {
+    let mut client = remote::connect(server)?;
+    if let Some(shards) = list_shards(connector, &mut client)? {
+        return Ok(Fetched::Shards(shards));
+    }
+    if repository::shard_names(&Environment::real(), folder)?.is_some() {
+        return Err(BackupError::HasShards(folder.display().to_string()));
+    }
+    let (mut remote, manifest) = Remote::begin(client)?;
+    if manifest.settings.ownership.owned() != SlotSet::all() {
+        return Err(BackupError::Unlisted(server.0.clone(), manifest.settings.ownership.owned()));
+    }
     let bar = progress::bar("backing up", Unit::Bytes, Some(manifest.segment_bytes()));
     let added = repository.add(&manifest, &mut remote, &progress::follow(&bar))?;
     remote.end();
-    Ok((added, manifest.keys()))
+    Ok(Fetched::Cluster(added, manifest.keys()))
+}
+
+/// Returns all shards, if the server's data is a shard's.
+fn list_shards(connector: &Connector, client: &mut Client) -> Result<Option<Vec<ShardLink>>, BackupError> {
+    if !client.is_cluster() {
+        return Ok(None);
+    }
+    let info = Info::of(&client.request(&[b"INFO", b"cluster"]).map_err(BackupError::Connect)?);
+    let shards =
+        info.filter(|info| info.shard().is_some()).map(|it| deployment::list(connector, client.address(), &it));
+    Ok(shards.filter(|shards| !shards.is_empty()))
 }

@@ -9,6 +9,7 @@ mod input;
 mod keyspace;
 mod libraries;
 mod migration;
+mod redirect;
 mod routed;
 mod source;
 mod target;
@@ -106,8 +107,8 @@ pub enum Cause {
     TooManyLibraries,
     /// The input has a key in a database that shards lack.
     #[error(
-        "{place}: the key is in database {database}, but shards have only database 0; export one database at a \
-         time, by ending the URL with its number, and import that"
+        "{place}: the key is in database {database}, but shards have only database 0; MOVE the source's keys there \
+         and save or export it again, or import from a running server's URL that ends with one database's number"
     )]
     Database {
         /// The place of the key.

@@ -60,7 +60,7 @@ fn text(found: &DependencyLogReport, limit: usize) -> String {
         ("most accessed digests", if busiest.is_empty() { "none".to_string() } else { busiest.join(", ") }),
     ];
     let mut text = String::new();
-    for (name, value) in shard_lines(found.slots, found.shard_state).into_iter().chain(lines) {
+    for (name, value) in shard_lines(&found.ownership).into_iter().chain(lines) {
         // Writing to a string does not fail.
         let _ = writeln!(text, "{name:<30} {value}");
     }
@@ -109,8 +109,7 @@ mod tests {
         let found = DependencyLogReport {
             checkpoint: at(7),
             contents: [0; 3],
-            slots: None,
-            shard_state: Default::default(),
+            ownership: Default::default(),
             batches,
             touches,
         };

@@ -13,11 +13,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 use skink_engine::backup::repository;
 use skink_engine::directory::{Directory, redis_files};
-use skink_engine::engine::{Interrupt, RestoreOptions, ShardEntry};
+use skink_engine::engine::{Interrupt, RestoreOptions};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_replication::restore::{self, ClockReset, DeadlineShift, Error, Report, Request, Scope};
-use skink_server::{FileContents, ShardMap};
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
@@ -72,6 +71,11 @@ pub fn run(arguments: &RestoreArguments) -> Result<ExitCode, RestoreError> {
             _ => RestoreError::Refused { backup, data, source },
         }
     };
+    if let Some(names) = repository::shard_names(&environment, &arguments.source).map_err(|it| failed(it.into()))? {
+        let folders = Vec::from_iter(names.iter().map(|name| arguments.source.join(name).display().to_string()));
+        let advice = format!("it holds the backups of all shards; name the folder of one: {}", folders.join(" or "));
+        return Err(failed(Fault::Refused(advice).into()));
+    }
     // A point in time can lie in any backup of a repository.
     let select = if point::target(arguments).is_some() { repository::select_all } else { repository::select };
     let selected = select(&environment, &arguments.source).map_err(|fault| failed(fault.into()))?;
@@ -112,8 +116,6 @@ fn restore(
     // restore itself reports a missing source.
     let source = source.canonicalize().unwrap_or_else(|_| source.to_path_buf());
     let target = arguments.data.as_path();
-    let shard = arguments.shard.as_deref().zip(arguments.shard_map.as_deref());
-    let shard = shard.map(|(name, map)| shard_entry(name, map)).transpose().map_err(Fault::Refused)?;
     check_target(environment, &source, target)?;
     ownership::check_user(target)?;
     let prepared = ownership::prepare_target(&source, target)?;
@@ -136,7 +138,6 @@ fn restore(
         scope,
         revision_steps: arguments.revision_steps,
         clock_reset: arguments.reset_clock.then_some(ClockReset { shift }),
-        shard,
         options: RestoreOptions {
             log_file_len: arguments.log_file_mb.map(|mb| u64::from(mb) << 20),
             is_on_demand: arguments.on_demand,
@@ -145,15 +146,6 @@ fn restore(
     let report = restore::restore(environment, request, interrupt)?;
     prepared.keep();
     Ok(report)
-}
-
-fn shard_entry(name: &str, path: &Path) -> Result<ShardEntry, String> {
-    let map = ShardMap::read(path, &mut FileContents::default()).map_err(|error| error.to_string())?;
-    let Some(shard) = map.named(name) else {
-        let names: Vec<&str> = map.shards().iter().map(|shard| shard.name.as_str()).collect();
-        return Err(format!("the shard map {} has no shard {name}, only {}", path.display(), names.join(", ")));
-    };
-    Ok(shard.entry())
 }
 
 /// Refuses to restore in place, or into any data directory: a server does not start on a directory with foreign files.

@@ -8,7 +8,7 @@
 //! | exit code | meaning |
 //! | --- | --- |
 //! | 0 | every replica is serving with durable state, and no alarm is active |
-//! | 1 | a replica is not, an alarm is active, a shard is unreachable, or a split has stopped the cluster |
+//! | 1 | a replica is not, an alarm is active, a shard is unreachable, restored or stuck, or slots have no owner |
 //! | 2 | invalid command line |
 //! | 3 | no server answers |
 //!
@@ -20,12 +20,13 @@
 mod identity;
 mod json;
 mod shards;
+mod slots;
 mod stop_safety;
 mod view;
 
+use crate::client::deployment;
 use crate::client::info::Info;
 use crate::client::recovery::{self, Recovery};
-use crate::client::shards::ShardName;
 use crate::client::show::{self, AlarmRow, ReplicaRow, RestorableRow, ShowError};
 use crate::client::{AccessError, Client, ClientError, Connector, GenericError, Timeouts};
 use crate::config::cli::StatusArguments;
@@ -34,9 +35,9 @@ use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use shards::{OtherShards, Polled};
 use signal_hook::consts::{SIGINT, SIGTERM};
-use skink_engine::command::ShardState;
 use skink_replication::types::alarm::Alarm;
 use skink_server::statement::ShowTopic;
+use slots::SlotStatus;
 use std::fmt;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
@@ -137,9 +138,8 @@ struct Snapshot {
     /// The number of the cluster version, unless the server refused to tell.
     cluster_version: Option<u16>,
     is_upgrade_pending: bool,
-    /// The cluster's name and slots, if it is a shard.
-    shard: Option<ShardName>,
-    shard_state: ShardState,
+    /// The cluster's name and slots, if it was started as a shard.
+    shard: Option<SlotStatus>,
     /// The number of keys in database 0.
     keys: u64,
 }
@@ -148,7 +148,7 @@ impl Snapshot {
     fn is_healthy(&self) -> bool {
         self.alarms.is_empty()
             && self.replicas.iter().all(ReplicaRow::has_saved_all)
-            && self.shard_state == ShardState::Active
+            && self.shard.as_ref().is_none_or(SlotStatus::is_healthy)
     }
 }
 
@@ -181,7 +181,7 @@ pub fn run(arguments: &StatusArguments) -> Result<ExitCode, StatusError> {
                 print(&stop_safety::line(&stop_safety)).map(|()| ExitCode::from(u8::from(stop_safety.is_err())))
             }
             Ok(snapshot) => {
-                let (text, code) = show(&mut servers, &mut None, Ok(snapshot), Layout::Table);
+                let (text, code) = show(&servers, &mut None, Ok(snapshot), Layout::Table);
                 print(&text).map(|()| code)
             }
             Err(error) => {
@@ -234,31 +234,32 @@ fn poll(servers: &mut Servers, others: &mut Option<OtherShards>, layout: Layout)
 
 /// Adds the other shards, if there are any, to what the given servers have reported.
 fn show(
-    servers: &mut Servers,
+    servers: &Servers,
     others: &mut Option<OtherShards>,
-    snapshot: Result<Snapshot, NoAnswer>,
+    mut snapshot: Result<Snapshot, NoAnswer>,
     layout: Layout,
 ) -> (String, ExitCode) {
-    if let Ok(Snapshot { shard, .. }) = &snapshot {
-        let known = others.take();
-        *others = shard.as_ref().map(|shard| OtherShards::refresh(known, shard.clone(), servers));
+    if let Ok(Snapshot { shard, .. }) = &mut snapshot {
+        *others = shard.as_mut().map(OtherShards::of);
     }
     let failure = snapshot.as_ref().err().map_or(ExitCode::FAILURE, NoAnswer::exit_code);
     let is_json = layout == Layout::Json;
-    let (name, slots) = others.as_ref().map(|it| (it.own.name.clone(), it.own.slots.to_string())).unwrap_or_default();
+    let (name, slots) = others.as_ref().map(|it| it.own.clone()).unwrap_or_default();
     let own = Polled::of(snapshot.map_err(|error| error.to_string())).at(&servers.connector, is_json);
     let own = Polled { name, slots, ..own };
     let others = others.as_ref().map(|others| others.poll(is_json));
     let shards = Vec::from_iter(others.iter().flat_map(|others| [&own].into_iter().chain(others)));
+    let unassigned = shards::unassigned(&shards);
     let text = match (layout, &own.snapshot) {
-        (Layout::Json, _) => json::line(&own, &shards),
-        (Layout::Table, _) if !shards.is_empty() => view::shard_tables(&shards),
-        (Layout::Lines, _) if !shards.is_empty() => view::shard_lines(&shards),
+        (Layout::Json, _) => json::line(&own, &shards, &unassigned),
+        (Layout::Table, _) if !shards.is_empty() => view::shard_tables(&shards, &unassigned),
+        (Layout::Lines, _) if !shards.is_empty() => view::shard_lines(&shards, &unassigned),
         (Layout::Table, Ok(snapshot)) => view::table(snapshot),
         (Layout::Lines, Ok(snapshot)) => view::lines(snapshot),
         (_, Err(error)) => sanitize(&format!("{error}\n")),
     };
-    (text, if own.is_healthy() && shards.iter().all(|shard| shard.is_healthy()) { ExitCode::SUCCESS } else { failure })
+    let is_healthy = own.is_healthy() && shards.iter().all(|shard| shard.is_healthy()) && unassigned.is_empty();
+    (text, if is_healthy { ExitCode::SUCCESS } else { failure })
 }
 
 fn print(text: &str) -> Result<(), StatusError> {
@@ -323,6 +324,8 @@ impl Servers {
         let in_progress = |(address, recovery): (String, Option<Recovery>)| {
             Some((address, recovery.filter(Recovery::is_in_progress)?))
         };
+        let shard =
+            info.as_ref().ok().and_then(|it| SlotStatus::ask(it, deployment::list(&self.connector, &address, it)));
         Snapshot {
             address,
             replicas,
@@ -330,8 +333,7 @@ impl Servers {
             restorable,
             cluster_version: info.as_ref().ok().map(Info::cluster_version),
             is_upgrade_pending: info.as_ref().is_ok_and(Info::is_upgrade_pending),
-            shard: info.as_ref().ok().and_then(Info::shard),
-            shard_state: info.as_ref().map(Info::shard_state).unwrap_or_default(),
+            shard,
             keys: info.as_ref().map_or(0, Info::keys),
             stop_safety: info.and_then(stop_safety::read),
             recoveries: reported.into_iter().filter_map(in_progress).collect(),

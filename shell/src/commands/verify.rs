@@ -1,19 +1,20 @@
-//! `skink verify`: checks every checksum of a data directory or a backup.
+//! `skink verify`: checks every checksum of a data directory, a backup, or the backups of all shards.
 
+use crate::client::{deployment, shards};
 use crate::config::cli::VerifyArguments;
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::report;
 use skink_engine::backup::archive::Extent;
 use skink_engine::backup::repository;
 use skink_engine::backup::verify::{VerifyReport, verify_with_progress};
-use skink_engine::command::ShardState;
+use skink_engine::command::{Activity, Ownership};
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
-use skink_engine::key::slot::SlotSet;
 use skink_replication::restore::{History, format_range};
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
@@ -30,22 +31,48 @@ pub struct VerifyError {
 /// # Errors
 /// Fails if the path is unreadable, or is neither a data directory nor a backup.
 pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
+    let (environment, root) = (Environment::real(), &arguments.folder);
+    let failed = |source| VerifyError { folder: root.display().to_string(), source };
+    let Some(names) = repository::shard_names(&environment, root).map_err(failed)? else {
+        return verify(&environment, root).map(|(code, _)| code);
+    };
+    let (mut is_clean, mut shards) = (true, Vec::new());
+    for name in &names {
+        match verify(&environment, &root.join(name)) {
+            Ok((code, ownership)) if code == ExitCode::SUCCESS => shards.push((name.as_str(), ownership.owned())),
+            failure => {
+                failure.err().inspect(|error| report::print(error));
+                is_clean = false;
+            }
+        }
+    }
+    let problem =
+        if is_clean { deployment::check_owners(shards).err() } else { Some("not all of them are intact".into()) };
+    match problem {
+        None => Ok(report::output(&format!("the set of shards {} is complete\n", names.join(", ")))),
+        Some(problem) => Err(failed(Fault::Refused(format!(
+            "the newest backups of the shards are not a complete set: {problem}; take a new backup, or use older ones"
+        )))),
+    }
+}
+
+/// Verifies and reports on one cluster's data. Also returns its slots.
+fn verify(environment: &Environment, folder: &Path) -> Result<(ExitCode, Arc<Ownership>), VerifyError> {
     let started = Instant::now();
-    let environment = Environment::real();
-    let failed = |source| VerifyError { folder: arguments.folder.display().to_string(), source };
-    let selected = repository::select(&environment, &arguments.folder).map_err(failed)?;
+    let failed = |source| VerifyError { folder: folder.display().to_string(), source };
+    let selected = repository::select(environment, folder).map_err(failed)?;
     let bar = progress::bar("verifying", Unit::Bytes, Some(0));
-    let found = verify_with_progress(&environment, selected.folder(), &progress::follow(&bar)).map_err(failed)?;
+    let found = verify_with_progress(environment, selected.folder(), &progress::follow(&bar)).map_err(failed)?;
     drop(bar);
     // In a repository, the ranges are those of all backups together, as a restore sees them.
     let mut ranges = Vec::new();
-    if let Ok(mut history) = History::read(&environment, &arguments.folder) {
-        history.exclude(&environment, &found.damage);
+    if let Ok(mut history) = History::read(environment, folder) {
+        history.exclude(environment, &found.damage);
         ranges.extend(history.ranges().into_iter().filter(|range| !range.is_blank()));
     }
     let written = crate::terminal::report::output(&summary(selected.folder(), &found, &ranges, started.elapsed()));
     if found.is_clean() {
-        return Ok(written);
+        return Ok((written, found.ownership));
     }
     for fault in &found.damage {
         report::print(fault);
@@ -57,7 +84,7 @@ pub fn run(arguments: &VerifyArguments) -> Result<ExitCode, VerifyError> {
              `skink restore {folder} --data NEW --accept-data-loss`"
         ));
     }
-    Ok(ExitCode::FAILURE)
+    Ok((ExitCode::FAILURE, found.ownership))
 }
 
 fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Duration) -> String {
@@ -69,7 +96,7 @@ fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Dura
         ("segment files", format!("{} ({})", found.segment_files, bytes(found.segment_bytes))),
         ("WAL frames", found.log_frames.to_string()),
     ];
-    lines.extend(shard_lines(found.slots, found.shard_state));
+    lines.extend(shard_lines(&found.ownership));
     if found.archived_batches > 0 {
         lines.push(("archived batches", found.archived_batches.to_string()));
     }
@@ -97,12 +124,11 @@ fn summary(folder: &Path, found: &VerifyReport, ranges: &[Extent], elapsed: Dura
     text
 }
 
-/// Returns the lines of a report on a checkpoint's slots and shard state. There are none unless it is a shard's, or was
-/// taken during a split.
-pub fn shard_lines(slots: Option<SlotSet>, state: ShardState) -> Vec<(&'static str, String)> {
-    let mut lines = Vec::from_iter(slots.map(|slots| ("slots", slots.to_string())));
-    if slots.is_some() || state != ShardState::Active {
-        lines.push(("shard state", state.to_string()));
+/// Returns the lines of a report on a checkpoint's slots. There are none unless it is a shard's.
+pub fn shard_lines(ownership: &Ownership) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::from_iter(ownership.slots.as_ref().map(|slots| ("slots", shards::or_none(slots))));
+    if ownership.activity != Activity::Idle {
+        lines.push(("the shard was", ownership.activity.to_string()));
     }
     lines
 }

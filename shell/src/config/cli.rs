@@ -9,6 +9,7 @@ use crate::dump::Format;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_engine::directory::redis_files::{EXPORT_ADVICE, IMPORT_ADVICE};
+use skink_engine::key::slot::SlotSet;
 use skink_replication::paxos::ReplicaId;
 use skink_replication::restore::Target;
 use std::ffi::OsString;
@@ -55,7 +56,7 @@ pub enum Command {
     Verify(VerifyArguments),
     /// Inspect the contents of a data directory.
     Inspect(InspectArguments),
-    /// Copy a running server's data into a folder of verified, incremental backups.
+    /// Copy the data of a running cluster, or of all shards, into a folder of verified, incremental backups.
     Backup(BackupArguments),
     /// Create a data directory from a backup or a surviving replica, or as it was at a point in time.
     Restore(RestoreArguments),
@@ -71,8 +72,8 @@ pub enum Command {
     Replica(ReplicaArguments),
     /// Show the cluster version, or finalize a rolling upgrade.
     Upgrade(UpgradeArguments),
-    /// Split a cluster into shards: retire it, and then finish or cancel the split.
-    Split(SplitArguments),
+    /// Move hash slots between shards while they serve, or assign slots that no shard owns.
+    Slots(SlotsArguments),
     /// Create a CA, and TLS certificates for replicas, servers and clients.
     Certs(CertsArguments),
     /// Run three replicas under load, kill two in turn, corrupt one, and check that no write is lost.
@@ -150,7 +151,7 @@ pub struct StatusArguments {
 /// Arguments of `skink verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArguments {
-    /// A data directory, a backup, or a folder of skink backup, whose newest backup is verified.
+    /// A data directory, a backup, or a folder of skink backup, whose newest backup of each shard is verified.
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
 }
@@ -185,7 +186,8 @@ pub struct BackupArguments {
     #[arg(long, visible_alias = "connect", value_name = "SERVERS", default_value = DEFAULT_ADDRESS)]
     #[arg(env = "SKINK_CONNECT")]
     pub from: ServerList,
-    /// The folder for this cluster's backups. It must be new, empty, or filled by this command
+    /// The folder for the backups, with a subfolder for each shard if there are shards. It must be new, empty, or
+    /// filled by this command
     #[arg(long, value_name = "DIR")]
     pub to: PathBuf,
     /// Keep running, also through server outages, and take a backup this often, such as 15m or 6h.
@@ -251,13 +253,6 @@ pub struct RestoreArguments {
     /// old clock was ahead
     #[arg(long, value_name = "SECONDS", requires = "reset_clock", allow_negative_numbers = true)]
     pub shift_deadlines: Option<Option<i64>>,
-    /// Restore one part of a split: keep only the keys of this shard in --shard-map. The source must be retired; see
-    /// skink split
-    #[arg(long, value_name = "NAME", requires = "shard_map", conflicts_with_all = ["on_demand", "accept_data_loss"])]
-    pub shard: Option<String>,
-    /// The shard map that describes the shards after the split
-    #[arg(long, value_name = "FILE", requires = "shard")]
-    pub shard_map: Option<PathBuf>,
 }
 
 /// Arguments of `skink export`.
@@ -357,34 +352,56 @@ pub struct UpgradeArguments {
     pub connection: ConnectArguments,
 }
 
-/// Arguments of `skink split`.
+/// Arguments of `skink slots`.
 #[derive(Debug, Args)]
-pub struct SplitArguments {
-    /// The step of the split.
+#[command(after_help = "\
+Examples:
+  skink slots assign 0-8191 --to a     Give a new shard its first slots
+  skink slots move 8192-16383 --to b   Move half of all slots, with their keys, to shard b
+  skink slots move --from b --to a     Empty shard b, so that it can be removed
+  skink slots cancel                   Abort the running move
+
+--connect may name servers of any one shard. skink status shows the slots of each.")]
+pub struct SlotsArguments {
+    /// The operation.
     #[command(subcommand)]
-    pub command: SplitCommand,
-    /// The servers of the old cluster, and how to authenticate there and at the new shards.
+    pub command: SlotsCommand,
+    /// The servers, and how to authenticate there and at the other shards.
     #[command(flatten)]
     pub connection: ConnectArguments,
 }
 
-/// The subcommands of `skink split`.
+/// The subcommands of `skink slots`.
 #[derive(Debug, Subcommand)]
-pub enum SplitCommand {
-    /// Stop the cluster's data requests, so that a backup holds its final state.
-    Retire {
-        /// The new map, in which other shards have this cluster's slots.
-        #[arg(long, value_name = "FILE")]
-        shard_map: PathBuf,
+pub enum SlotsCommand {
+    /// Move slots and their keys to a shard, and wait until it owns them. It is safe to interrupt and to repeat.
+    Move {
+        /// Slots and ranges from 0 to 16383, separated by commas, such as 0-4095,5000
+        #[arg(value_name = "SLOTS", value_parser = slots, required_unless_present = "from")]
+        slots: Option<SlotSet>,
+        /// Move all slots of this shard.
+        #[arg(long, value_name = "NAME", conflicts_with = "slots")]
+        from: Option<String>,
+        /// The shard that takes the slots.
+        #[arg(long, value_name = "NAME")]
+        to: String,
     },
-    /// Check the restored shards, and let them serve in place of the retired cluster. This cannot be undone.
-    Finish {
-        /// The new map.
-        #[arg(long, value_name = "FILE")]
-        shard_map: PathBuf,
+    /// Give a shard slots that no shard owns: those of a new deployment, or those whose data is lost.
+    Assign {
+        /// Slots and ranges from 0 to 16383, separated by commas, such as 0-4095,5000
+        #[arg(value_name = "SLOTS", value_parser = slots)]
+        slots: SlotSet,
+        /// The shard that takes the slots.
+        #[arg(long, value_name = "NAME")]
+        to: String,
     },
-    /// Let the retired cluster serve again, unless the split is finished.
+    /// Abort the running moves. Their slots stay where they were.
     Cancel,
+}
+
+fn slots(text: &str) -> Result<SlotSet, String> {
+    let slots = text.parse::<SlotSet>().map_err(|error| error.to_string())?;
+    if slots.is_empty() { Err("expected at least one slot, such as 0-4095".into()) } else { Ok(slots) }
 }
 
 /// Arguments of `skink replica`.
@@ -435,7 +452,7 @@ pub struct DemoArguments {
     /// Leave the cluster running at the end, until Ctrl-C.
     #[arg(long)]
     pub keep: bool,
-    /// Divide the keys between this many shards of three replicas each.
+    /// Run this many shards of three replicas each, and move slots from the first to the others under load.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=4))]
     pub shards: Option<u16>,
     /// Number of keys to write.
@@ -554,6 +571,20 @@ mod tests {
         for line in ["replica add 4", "replica add 0=h:1", "replica add 4=h", "replica remove 16", "replica replace x"]
         {
             assert_eq!(parsed(&format!("skink {line}")).unwrap_err().kind(), ErrorKind::ValueValidation, "{line}");
+        }
+    }
+
+    #[test]
+    fn move_needs_either_slots_or_a_source() {
+        for (line, is_valid) in [
+            ("move 0-9,20 --to a --connect h:1", true),
+            ("move --from b --to a", true),
+            ("move --to a", false),
+            ("move 1 --from b --to a", false),
+            ("move  --to a", false),
+            ("assign 16384 --to a", false),
+        ] {
+            assert_eq!(parsed(&format!("skink slots {line}")).is_ok(), is_valid, "{line}");
         }
     }
 

@@ -63,16 +63,17 @@ pub struct Settings {
     /// Whether clients must log in to the Sentinel port; data always needs the password [default: required]
     #[arg(long, value_name = "MODE")]
     pub sentinel_auth: Option<SentinelAuth>,
-    /// Answer the Redis Cluster protocol and announce all slots, so that clients can switch to it before a split
+    /// Answer the Redis Cluster protocol and announce all slots, so that clients can switch to it before there are shards
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub redis_cluster: Option<bool>,
-    /// Name of this cluster in --shard-map; a new data directory gets that shard's slots
+    /// Name of this cluster in --shard-map; a new data directory starts without slots; see skink slots
     #[arg(long, value_name = "NAME")]
     pub shard: Option<String>,
-    /// File that gives the slots and servers of all shards; reloaded when it changes
+    /// File that gives the names and servers of all shards; reloaded when it changes
     #[arg(long, value_name = "FILE")]
     pub shard_map: Option<PathBuf>,
-    /// User as whom this server polls the other shards; it needs `&* +cluster|myshard +cluster|messages` [default: default]
+    /// User as whom this server connects to the other shards; it needs
+    /// `&* +cluster|myshard +cluster|messages +cluster|import` [default: default]
     #[arg(long, value_name = "NAME")]
     pub shard_user: Option<String>,
     /// File whose first line is the password for polling the other shards

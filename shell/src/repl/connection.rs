@@ -232,7 +232,7 @@ impl Connection {
             })??;
             if client.address() != self.address {
                 if let (Coverage::Shard(own), Coverage::Shard(other)) = (&self.coverage, &coverage)
-                    && own != other
+                    && own.name != other.name
                 {
                     report::warn(&format!("skipping {}, which belongs to {other}", client.address()));
                     self.connector.remove(client.address());

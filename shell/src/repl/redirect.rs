@@ -205,7 +205,7 @@ pub fn with_hint(reply: Reply) -> Reply {
             "the keys of one request or transaction must share a slot; use one key at a time, or give them the same \
              hash tag, as in {user:1}:name and {user:1}:cart"
         }
-        ErrorCode::ClusterDown => "the shard has no quorum, or is stopped for a split; skink status shows which",
+        ErrorCode::ClusterDown => "the shard has no quorum, or no shard serves the slot; skink status shows which",
         ErrorCode::Moved => {
             "the shell does not take a transaction to another shard after a WATCH, an error or a command without keys; \
              otherwise, check that all servers have the same shard map"

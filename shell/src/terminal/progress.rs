@@ -26,6 +26,13 @@ pub fn bar(label: &'static str, unit: Unit, total: Option<u64>) -> ProgressBar {
     bar
 }
 
+/// Shows the elapsed time and a message.
+pub fn status_line() -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{elapsed} {wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    ProgressBar::no_length().with_style(style).with_finish(ProgressFinish::AndClear)
+}
+
 /// Returns a callback that moves a bar, given the amount done and its total.
 pub fn follow(bar: &ProgressBar) -> impl Fn(u64, u64) + Send + Sync + use<> {
     let bar = bar.downgrade();

@@ -38,6 +38,12 @@ pub fn error_text(error: &dyn Error) -> String {
     text("error", error)
 }
 
+/// Prints a line about the progress on stderr.
+pub fn note(line: &str) {
+    use std::io::Write;
+    let _ = writeln!(std::io::stderr(), "{}", sanitize(line));
+}
+
 /// Prints a warning on stderr.
 pub fn warn(warning: &str) {
     use std::io::Write;

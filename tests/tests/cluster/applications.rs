@@ -4,7 +4,7 @@
 pub mod caches;
 mod cluster_clients;
 mod cluster_failover;
-mod cluster_split;
+mod cluster_moves;
 #[path = "../../../docs/examples/connect.rs"]
 mod example;
 mod frameworks;

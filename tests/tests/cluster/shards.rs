@@ -2,9 +2,8 @@
 
 mod checks;
 mod messages;
-mod retirement;
+mod moves;
 mod roles;
-pub mod split;
 mod state;
 mod tools;
 mod topology;

@@ -81,6 +81,12 @@ impl Batches {
         self.batches.get(&number).map(|batch| &batch.commands[..])
     }
 
+    /// Returns the position of an operation's first command in its batch.
+    pub fn position(&self, number: u64, operation: u64) -> usize {
+        let earlier = self.batches[&number].operations.iter().take_while(|(other, _)| *other != operation);
+        1 + earlier.map(|(_, count)| count).sum::<usize>()
+    }
+
     pub fn get_mut(&mut self, number: u64) -> Option<&mut Batch> {
         self.batches.get_mut(&number)
     }

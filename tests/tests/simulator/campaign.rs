@@ -48,8 +48,6 @@ pub struct Done {
     pub large_calls: u64,
     /// Keyspace notifications that replicas have released.
     pub events: usize,
-    /// Requests that a retired cluster has refused.
-    pub refused_while_retired: u64,
     pub trees: Trees,
     pub jobs: Jobs,
     pub upgrade: Milestones,
@@ -123,7 +121,6 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
             merged_spans: world.merged_spans,
             large_calls: world.reference.large_calls(),
             events: world.events,
-            refused_while_retired: world.checkers.retirement.refused,
             trees,
             jobs: jobs::check(&world)?,
             upgrade: world.upgrade.seen,
@@ -143,6 +140,11 @@ pub fn run_plan(plan: Plan) -> Result<Done, String> {
         let is_something = done.instances >= done.batches && done.batches > 0;
         if is_something { Ok(done) } else { Err(format!("NOTHING was executed: {done:?}")) }
     };
+    catch_panic(run)
+}
+
+/// Returns a panic as an error with its message.
+pub fn catch_panic<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));

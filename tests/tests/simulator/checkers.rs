@@ -2,6 +2,10 @@
 
 pub mod acknowledged;
 pub mod agreement;
+pub mod c1;
+pub mod c2;
+pub mod c3;
+pub mod c4;
 pub mod caches;
 pub mod e1;
 pub mod e2;
@@ -14,13 +18,14 @@ pub mod o1;
 pub mod o2;
 pub mod o3;
 pub mod o4;
-pub mod p1;
 pub mod point_in_time;
 pub mod reads;
 pub mod refused;
+pub mod revisions;
 pub mod s2;
 pub mod s3;
 pub mod scripts;
+pub mod settled;
 pub mod t4;
 
 /// The state that the checkers keep during a run.
@@ -29,5 +34,4 @@ pub struct Checkers {
     pub states: s3::States,
     pub heard: reads::Heard,
     pub scripts: scripts::Calls,
-    pub retirement: p1::Retirement,
 }

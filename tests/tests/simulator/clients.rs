@@ -8,14 +8,13 @@ use crate::injected_bugs::InjectedBug;
 use crate::operations::{Request, mostly_overwriting, outcome_of, random_request, with_flushes};
 use crate::plan::{MS, Plan};
 use crate::process::{PROXIES, QUEUE_PROXY};
+use crate::shards::workload::is_not_served;
 use crate::world::{Next, Told, World};
-use skink_engine::command::{CommandError, Reply, WriteKind};
+use skink_engine::command::{Reply, WriteKind};
 use skink_replication::batch::{BatchOutcome, LocalBatch, Refusal, WriteError};
 use skink_replication::node::ReadView;
 use std::collections::BTreeMap;
 
-/// The reply of a cluster that is not active.
-pub const INACTIVE: Reply = Reply::Failed(CommandError::Inactive);
 /// Maximum number of in-flight batches per proxy.
 const MAX_IN_FLIGHT: usize = 4;
 
@@ -76,7 +75,8 @@ impl Clients {
         };
         Clients {
             clients: (0..plan.clients).map(client).collect(),
-            last: 0,
+            // Operation numbers make values unique, also between shards.
+            last: plan.shard.map_or(0, |shard| shard as u64 * 10_000_000),
             operations: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             last_question: 0,
@@ -103,9 +103,9 @@ impl Clients {
         self.operations.is_empty()
     }
 
-    /// Removes and returns the abandoned operations.
-    pub fn take_abandoned(&mut self) -> impl Iterator<Item = Abandoned> + use<> {
-        std::mem::take(&mut self.abandoned).into_values()
+    /// Removes and returns the abandoned operations, by number.
+    pub fn take_abandoned(&mut self) -> BTreeMap<u64, Abandoned> {
+        std::mem::take(&mut self.abandoned)
     }
 }
 
@@ -122,6 +122,17 @@ impl World {
             return Ok(());
         }
         let operation = self.clients.next_operation();
+        let request = if self.plan.shard.is_some() { self.shard_request(operation) } else { self.request(operation) };
+        // A stale leader's own clients soon wait for a write, so half of all clients send their reads there.
+        let at = self.stale_leader().filter(|_| number.is_multiple_of(2) && request.read().is_some()).unwrap_or(at);
+        if self.admit(at, operation, &request).is_err() {
+            self.goes_elsewhere(number);
+            return Ok(());
+        }
+        self.client_sends(number, at, operation, request)
+    }
+
+    fn request(&mut self, operation: u64) -> Request {
         let choose = match (self.plan.overwrites, self.plan.flushes) {
             _ if self.plan.upgrades && self.has_faults && operation % 64 == 7 => crate::upgrade::new_command,
             _ if self.plan.disk_size.is_some() => crate::small_disks::request,
@@ -130,14 +141,7 @@ impl World {
             (_, true) => with_flushes,
             _ => random_request,
         };
-        let request = choose(&mut self.random.workload, self.reference.model(), operation);
-        // A stale leader's own clients soon wait for a write, so half of all clients send their reads there.
-        let at = self.stale_leader().filter(|_| number.is_multiple_of(2) && request.read().is_some()).unwrap_or(at);
-        if self.admit(at, operation, &request).is_err() {
-            self.goes_elsewhere(number);
-            return Ok(());
-        }
-        self.client_sends(number, at, operation, request)
+        choose(&mut self.random.workload, self.reference.model(), operation)
     }
 
     /// Sends a client's request, which has been admitted, to a replica.
@@ -322,10 +326,11 @@ impl World {
             return Ok(());
         };
         self.note(|| format!("client {client} hears {replies:?}"));
-        let is_refused = !replies.is_empty() && replies.iter().all(|reply| *reply == INACTIVE);
-        self.checkers.retirement.check(invoked, is_refused)?;
-        if is_refused {
-            self.goes_elsewhere(client);
+        if replies.first().is_some_and(is_not_served) {
+            self.redirects.outgoing.push(request);
+            self.clients.clients[client].waits_for = None;
+            let pause = self.random.timing.between(MS, 10 * MS);
+            self.plan_in(pause, Next::Client(client));
             return Ok(());
         }
         self.clients.answered += 1;

@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Flips one bit in a segment, an index image, a manifest, the catalog or the WAL.
-    fn flip_bit(&mut self, at: usize) {
+    pub fn flip_bit(&mut self, at: usize) {
         let place = if self.random.damage.percent(40) { self.byte_of_log(at) } else { self.byte_of_state(at) };
         let (Some((path, offset)), bit) = (place, self.random.damage.below(8) as u8) else { return };
         let machine = &mut self.machines[at];
@@ -242,6 +242,8 @@ impl World {
             81..86 if self.plan.disk_size.is_none() => self.fill_disk(a, long),
             86..92 => {
                 let ahead = self.random.damage.between(0, 20_000) as i64 - 10_000;
+                // Slots move only between shards whose clocks differ by less than 2 s.
+                let ahead = if self.plan.shard.is_some() { self.plan.clock_offset_ms + ahead / 25 } else { ahead };
                 // Only a majority of the clocks moves the log's time.
                 let machines = if self.random.damage.percent(30) { &self.machines[..] } else { &self.machines[a..=a] };
                 machines.iter().for_each(|machine| machine.clock.jump(ahead));

@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Replaces corrupted disks. The other replicas have all their data by now.
-    fn replace_damaged(&mut self) -> Result<(), String> {
+    pub fn replace_damaged(&mut self) -> Result<(), String> {
         if self.machines.iter().any(|machine| machine.is_corrupt) {
             self.add_to_two()?;
         }
@@ -139,10 +139,10 @@ impl World {
         lags.max().filter(|_| is_stingy).map_or(0, |lag| lag * STINGY_TICKS)
     }
 
-    fn is_at_rest(&self) -> bool {
+    pub fn is_at_rest(&self) -> bool {
         self.clients.are_idle()
             && self.scripts.are_idle()
-            && jobs::held(self.reference.model()) == 0
+            && jobs::held(&self.reference) == 0
             && self.members().into_iter().all(|at| self.what_is_left(at).is_none())
     }
 
@@ -162,7 +162,7 @@ impl World {
             .then(|| format!("has {outstanding} batches in flight"))
     }
 
-    fn check_rest(&self) -> Result<(), String> {
+    pub fn check_rest(&self) -> Result<(), String> {
         if !self.clients.are_idle() || !self.scripts.are_idle() {
             return Err("STUCK: clients are still waiting after all faults were healed".into());
         }

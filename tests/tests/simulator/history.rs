@@ -1,7 +1,9 @@
 //! The history of client calls, and the sequential specification that it is checked against.
 
 use bytes::Bytes;
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// An operation on an object. An object is a single key, or the set of accounts that transactions access together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,15 +126,27 @@ pub struct Call {
 #[derive(Debug, Default)]
 pub struct History {
     /// A logical clock that orders invocations and responses.
-    stamp: u64,
+    stamp: Rc<Cell<u64>>,
     objects: BTreeMap<String, Vec<Call>>,
 }
 
 impl History {
     /// Returns the next logical timestamp.
     pub fn stamp(&mut self) -> u64 {
-        self.stamp += 1;
-        self.stamp
+        self.stamp.set(self.stamp.get() + 1);
+        self.stamp.get()
+    }
+
+    /// Returns an empty history for another cluster, sharing the same logical clock.
+    pub fn beside(&self) -> History {
+        History { stamp: Rc::clone(&self.stamp), objects: BTreeMap::new() }
+    }
+
+    /// Adds the calls of another cluster's clients.
+    pub fn merge(&mut self, other: &History) {
+        for (object, calls) in other.objects() {
+            self.objects.entry(object.clone()).or_default().extend_from_slice(calls);
+        }
     }
 
     /// Records a call that has ended for its client.

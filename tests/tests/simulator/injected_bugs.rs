@@ -41,12 +41,10 @@ pub enum InjectedBug {
     SendingConfirms,
     /// A delivery is confirmed when the client's kernel acknowledges its reply.
     ArrivalConfirms,
-    /// Reads do not check that the cluster is active.
-    ReadsIgnoreRetirement,
 }
 
 impl InjectedBug {
-    pub const ALL: [InjectedBug; 17] = [
+    pub const ALL: [InjectedBug; 16] = [
         InjectedBug::LogIsNotDurable,
         InjectedBug::ReadsDoNotWait,
         InjectedBug::ReadsIgnorePendingWrite,
@@ -63,7 +61,6 @@ impl InjectedBug {
         InjectedBug::UncertainIsRefused,
         InjectedBug::SendingConfirms,
         InjectedBug::ArrivalConfirms,
-        InjectedBug::ReadsIgnoreRetirement,
     ];
 
     /// Returns the checker that must detect this bug, if it targets a specific one.
@@ -75,7 +72,6 @@ impl InjectedBug {
             InjectedBug::StateIsNotEmpty => Some("S2"),
             InjectedBug::UncertainIsRefused => Some("REFUSED"),
             InjectedBug::SendingConfirms | InjectedBug::ArrivalConfirms => Some("JOBS"),
-            InjectedBug::ReadsIgnoreRetirement => Some("P1"),
             _ => None,
         }
     }

@@ -94,7 +94,6 @@ pub fn plan(seed: u64, members: usize) -> Plan {
         collections: false,
         scripts: true,
         queues: false,
-        retires: false,
         upgrades: false,
         retention: None,
         has_lasting_faults: true,

@@ -100,6 +100,7 @@ impl Machine {
         let seed = plan.seed.wrapping_mul(31).wrapping_add(index as u64);
         let disk = SimDisk::new(seed, MAX_FILE_LEN);
         disk.set_size(plan.disk_size.unwrap_or(u64::MAX));
+        clock.jump(plan.clock_offset_ms);
         Machine {
             index,
             disk,

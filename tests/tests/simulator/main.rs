@@ -35,6 +35,7 @@ mod machine;
 mod members;
 mod network;
 mod operations;
+mod oracle;
 mod pipelined_rounds;
 mod plan;
 mod process;
@@ -45,11 +46,11 @@ mod random_commands;
 mod reading;
 mod rebuilds;
 mod reference;
-mod retirement;
 mod runtime;
 mod scripts;
 mod segment_damage;
 mod sessions;
+mod shards;
 mod shutdown;
 mod small_disks;
 mod trace_hash;
@@ -150,7 +151,7 @@ fn whole_replicas_uphold_invariants() {
     let started = Instant::now();
     let (mut runs, mut operations, mut changes, mut sync_losses, mut stops, mut doubts) = (0, 0, 0, 0, 0, 0);
     let mut by_mode = RecoveryMode::ALL.map(|_| Recoveries::default());
-    let (mut dropped_jobs, mut refused_while_retired) = (0, 0);
+    let mut dropped_jobs = 0;
     let is_fixed = seconds.is_none();
     let run = |seed: u64| (seed, run_or_panic(seed, rules, bug));
     let all: Vec<(u64, Done)> = match seconds {
@@ -178,7 +179,6 @@ fn whole_replicas_uphold_invariants() {
         stops += done.stops;
         doubts += done.doubts;
         dropped_jobs += done.jobs.dropped_after_incident;
-        refused_while_retired += done.refused_while_retired;
         let plan = Plan::of_seed(seed, rules, bug);
         let is_of_all =
             |mode: &RecoveryMode| plan.members > 1 && (0..plan.members).all(|at| plan.recovery(at) == *mode);
@@ -201,7 +201,6 @@ fn whole_replicas_uphold_invariants() {
     // Check coverage only for the fixed seeds: one seed in six has spare machines, and not all of those use them.
     if is_fixed {
         assert!(is_covered, "every kind of event must occur");
-        assert!(refused_while_retired > 0, "no request has met a retired cluster");
         let [classic, speedy, ..] = by_mode;
         assert!(classic.out_of_order_commands == 0 && classic.handoffs == 0 && speedy.handoffs == 0);
     }

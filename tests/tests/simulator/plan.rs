@@ -36,6 +36,10 @@ pub const RETENTION: Duration = Duration::from_secs(8);
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
     pub seed: u64,
+    /// The cluster's index, if this is a run of [`crate::shards`].
+    pub shard: Option<usize>,
+    /// How far all of its clocks are ahead, before any jump.
+    pub clock_offset_ms: i64,
     pub members: usize,
     /// Number of spare machines for new members. With none, the membership never changes.
     pub spares: usize,
@@ -68,8 +72,6 @@ pub struct Plan {
     pub notifications: bool,
     /// Whether further clients produce and consume jobs.
     pub queues: bool,
-    /// Whether the operator retires the cluster and cancels that, over and over.
-    pub retires: bool,
     /// How much history the replicas archive.
     pub retention: Option<Duration>,
     /// Whether the operator upgrades the machines to the next release, and tries to finalize that.
@@ -114,6 +116,8 @@ impl Plan {
         let is_about_jobs = matches!(bug, Some(InjectedBug::SendingConfirms | InjectedBug::ArrivalConfirms));
         Plan {
             seed,
+            shard: None,
+            clock_offset_ms: 0,
             members,
             spares,
             loses_syncs,
@@ -132,9 +136,6 @@ impl Plan {
             notifications: (seed % 31).is_multiple_of(3) && is_usual,
             // A flush deletes jobs, and runs with collections are the slowest already.
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
-            // Tests search the low seeds for events that need a cluster that serves.
-            retires: seed > crate::MAX_SEEDS && seed % 37 % 4 == 2 && is_usual
-                || bug == Some(InjectedBug::ReadsIgnoreRetirement),
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             upgrades: seed % 7 < 3 && is_usual,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
@@ -168,9 +169,9 @@ impl Plan {
             segments: 4,
             log_file_len: 256 << 10,
             max_value_len: MAX_VALUE_LEN,
-            identity: Some(Identity { cluster: 1, seed: self.seed }),
+            identity: Some(Identity { cluster: 1 + self.shard.unwrap_or(0) as u64, seed: self.seed }),
             version: FIRST_VERSION,
-            slots: None,
+            is_shard: self.shard == Some(1),
         }
     }
 

@@ -3,9 +3,10 @@
 use crate::checkers::caches::Cache;
 use crate::deliveries::Deliveries;
 use crate::operations::ClientCommand;
+use crate::shards::mover::Mover;
 use crate::small_disks::AdmissionState;
 use bytes::Bytes;
-use skink_engine::command::{Command, Notifications, ShardChange};
+use skink_engine::command::{Command, Notifications};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
 use skink_engine::position::Instance;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 
 /// Number of proxies per process for ordinary clients, numbered from 1.
 pub const PROXIES: u16 = 3;
-/// The further proxy for job queues.
+/// The further proxy for job queues and moves.
 pub const QUEUE_PROXY: u16 = PROXIES + 1;
 
 /// An input queued for the node's next cycle.
@@ -56,7 +57,6 @@ pub enum Input {
     Barrier(ReadBatch),
     Finalize,
     SetNotifications(Notifications),
-    ChangeShard(ShardChange),
     /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,
@@ -99,6 +99,8 @@ pub struct Process {
     pub sessions: BTreeMap<ReplicaId, SessionNumber>,
     pub proxies: Vec<Proxy>,
     pub deliveries: Deliveries,
+    /// Only the processes of shards take part in moves.
+    pub mover: Option<Mover>,
     pub encoder: BatchEncoder,
     /// Only runs with small disks admit writes by their size.
     pub admission: Option<AdmissionState>,
@@ -145,6 +147,7 @@ impl Process {
             sessions: BTreeMap::new(),
             proxies: (0..QUEUE_PROXY).map(|_| Proxy::default()).collect(),
             deliveries,
+            mover: None,
             encoder: BatchEncoder::default(),
             admission: None,
             jobs: VecDeque::new(),

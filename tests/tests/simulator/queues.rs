@@ -7,7 +7,6 @@
 //! Another client pops from a string, and resets its connection before the error arrives.
 
 use crate::checkers::jobs::{job_of, queued};
-use crate::clients::INACTIVE;
 use crate::deliveries::{QUIET_PERIOD, RETURN_DELAY};
 use crate::injected_bugs::InjectedBug;
 use crate::operations::ClientCommand;
@@ -24,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub const QUEUES: [&str; 2] = ["queue:0", "queue:1"];
-const NOT_A_LIST: &str = "queue:text";
+pub const NOT_A_LIST: &str = "queue:text";
 const CONSUMERS: usize = 4;
 /// The producer pauses at this many queued jobs, because some hand-offs send one record at a time.
 const BACKLOG: usize = 8;
@@ -140,7 +139,7 @@ impl World {
         let at = self.any_machine();
         let is_ready =
             self.machines[at].process.as_mut().is_some_and(|process| process.proxy(QUEUE_PROXY).in_flight == 0);
-        if is_ready && queued(self.reference.model()).len() < BACKLOG {
+        if is_ready && (self.plan.shard.is_some() || queued(self.reference.model()).len() < BACKLOG) {
             let key = QUEUES[self.random.workload.below(QUEUES.len() as u64) as usize].into();
             let elements = (0..3).map(|number| format!("{}.{number}", self.now / MS).into()).collect();
             let operation = ListOperation::Push { side: Side::Left, elements, only_if_exists: false };
@@ -269,7 +268,7 @@ impl World {
         let is_connected = machine.process.is_some() && machine.life == recording.life;
         match self.queues.outcomes.remove(&recording.operation) {
             None if is_connected && self.now < recording.arrived + PATIENCE => State::Recording(recording),
-            Some(Ok(reply)) if reply != INACTIVE => {
+            Some(Ok(_)) => {
                 self.queues.received.insert(recording.job);
                 State::Idle
             }

@@ -2,7 +2,6 @@
 //! replicated log if a key's expiry is in doubt or a node is missing.
 
 use crate::checkers::reads::Read;
-use crate::clients::INACTIVE;
 use crate::injected_bugs::InjectedBug;
 use crate::plan::MS;
 use crate::world::{Next, Told, World};
@@ -92,10 +91,7 @@ impl World {
         let now_ms = clock_ms.max(settled_ms).max(process.node.read_time_ms());
         let time = if uses_local_clock { ReadTime::at(now_ms) } else { ReadTime { now_ms, settled_ms } };
         match view.read_local(&process.engine, &process.engine.store().plan(command.clone()), time) {
-            Ok(Some(mut reply)) => {
-                if reply == INACTIVE && self.plan.bug == Some(InjectedBug::ReadsIgnoreRetirement) {
-                    reply = process.engine.store().pin(process.node.executed(), now_ms).read(&command).unwrap_or(reply);
-                }
+            Ok(Some(reply)) => {
                 let returned = self.history.stamp();
                 self.checkers.heard.reads.push(Read { command, reply: reply.clone(), invoked, returned });
                 return self.answered(operation, &[reply]);

@@ -60,7 +60,7 @@ impl Rebuilds {
 fn founding(plan: &Plan) -> Founding {
     let disks = (0..plan.members).map(|at| (replica(at), FOUNDERS_DISK)).collect();
     let EngineOptions { segments, version, .. } = plan.engine_options();
-    Founding { cluster: 1, seed: plan.seed, segments, max_value_len: MAX_VALUE_LEN, disks, version, slots: None }
+    Founding { cluster: 1, seed: plan.seed, segments, max_value_len: MAX_VALUE_LEN, disks, version, is_shard: false }
 }
 
 /// Copies a fault that leads to a repair: corruption, a read error, or a lack of space.
@@ -265,7 +265,7 @@ impl World {
                 log_file_len: None,
                 incarnations: process.node.known_incarnations(),
                 reached: Vec::new(),
-                shard: None,
+                is_shard: false,
             };
             let (is_reliable, asked) = (process.node.is_reliable(), environment.clock.elapsed());
             rebuild.heard(replica(peer.index), Report { announcement, is_reliable, asked });

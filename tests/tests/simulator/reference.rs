@@ -9,6 +9,7 @@ use crate::checkers::scripts::{Observation, TAG};
 use crate::disk_log::Slot;
 use crate::operations::ClientCommand;
 use crate::plan::{FIRST_VERSION, MAX_VALUE_LEN, Plan};
+use crate::shards::log::{ShardLog, initial_state};
 use bytes::Bytes;
 use skink_engine::command::{self, Access, Action, Command, CommandError, Footprint, Reply};
 use skink_engine::command::{Apply, Context, Effect, Message, Settings, Transaction};
@@ -57,6 +58,8 @@ pub struct Reference {
     /// The state on which sequential execution gives what the model cannot: keyspace notifications, and whether a
     /// command's records exceed its reservation. Only runs that have either keep it.
     mirror: Option<MapState>,
+    /// If the cluster is one of two shards, this replaces the model, which stays empty.
+    shard: Option<ShardLog>,
     time_ms: u64,
     once: Once,
     /// The state digest after each instance, starting with instance 1.
@@ -100,15 +103,21 @@ pub fn record_digest(key: &KeyBuf, record: &Record) -> u64 {
     digest
 }
 
+/// Returns the settings of a state in which only the ownership has changed.
+fn settings_of(state: &MapState) -> Settings {
+    Settings { ownership: state.ownership().clone().into(), ..Settings::at(FIRST_VERSION) }
+}
+
 impl Reference {
     /// Creates an empty log with the initial configuration of a plan.
     pub fn new(plan: &Plan) -> Reference {
         Reference {
             chosen: Vec::new(),
             configurations: vec![plan.configuration()],
-            settings: vec![(Instance::ZERO, Settings::at(FIRST_VERSION))],
+            settings: vec![(Instance::ZERO, settings_of(&initial_state(plan)))],
             model: Model::at(FIRST_VERSION),
             mirror: (plan.notifications || plan.disk_size.is_some()).then(|| MapState::at(FIRST_VERSION)),
+            shard: plan.shard.map(|_| ShardLog::new(plan)),
             time_ms: 0,
             once: Once::default(),
             digests: Vec::new(),
@@ -149,7 +158,7 @@ impl Reference {
     }
 
     pub fn settings_at(&self, instance: Instance) -> Settings {
-        self.settings.iter().rfind(|(since, _)| *since <= instance).unwrap().1
+        self.settings.iter().rfind(|(since, _)| *since <= instance).unwrap().1.clone()
     }
 
     /// Returns the number of membership changes.
@@ -190,6 +199,23 @@ impl Reference {
     /// Returns the model's latest state.
     pub fn model(&self) -> &Model {
         &self.model
+    }
+
+    /// Returns the records of the latest state.
+    pub fn records(&self) -> &Records {
+        self.shard.as_ref().map_or(self.model.entries(), |shard| shard.state().entries())
+    }
+
+    pub fn is_of_shard(&self) -> bool {
+        self.shard.is_some()
+    }
+
+    pub fn shard(&self) -> &ShardLog {
+        self.shard.as_ref().expect("the cluster is one of two shards")
+    }
+
+    pub fn shard_mut(&mut self) -> &mut ShardLog {
+        self.shard.as_mut().expect("the cluster is one of two shards")
     }
 
     /// Returns the published messages, in order.
@@ -290,8 +316,16 @@ impl Reference {
         for (at, ClientCommand { command, is_ordered, .. }) in local.iter().enumerate() {
             let revision = instance.revision(index);
             let context = Context { revision, now_ms: self.time_ms, max_value_len: MAX_VALUE_LEN as usize };
+            if *is_ordered && at + 1 < local.len() {
+                index += 1;
+            }
+            if self.is_of_shard() {
+                replies.push(self.execute_on_shard(number, command, context));
+                digest = self.shard().digest();
+                continue;
+            }
             if command.action.is_on_settings()
-                && let Ok(settings) = self.model.settings().after(&command.action)
+                && let Ok(settings) = self.model.settings().after(&command.action, context, |_| false)
             {
                 self.settings.push((instance, settings));
             }
@@ -340,14 +374,23 @@ impl Reference {
                 None => messages::published(command, &replies[at]).map(Message::Publish).collect(),
             };
             self.messages.extend(messages.into_iter().map(|message| (instance, message)));
-            if *is_ordered && at + 1 < local.len() {
-                index += 1;
-            }
         }
         if let Some(number) = number {
             self.once.executed(number, instance)?;
             self.executed.insert(number, Executed { instance, replies });
         }
         Ok(digest)
+    }
+
+    fn execute_on_shard(&mut self, batch: Option<u64>, command: &Command, context: Context) -> Reply {
+        let (instance, index) = (self.last(), self.steps.len() - 1);
+        let (reply, messages) = self.shard_mut().execute(index, command, context);
+        if command.action.is_on_settings() {
+            self.settings.push((instance, settings_of(self.shard().state())));
+        }
+        self.steps[index].batch = batch;
+        self.steps[index].writes.extend((!command.is_read_only()).then(|| (command.clone(), context.revision)));
+        self.messages.extend(messages.into_iter().map(|message| (instance, message)));
+        reply
     }
 }

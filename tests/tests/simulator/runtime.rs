@@ -186,7 +186,6 @@ impl World {
                 Input::SetNotifications(flags) => {
                     node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
                 }
-                Input::ChangeShard(change) => node.propose_cleanup(vec![Action::ChangeShard(change).into()], None),
                 Input::Sweep(_) | Input::Reap(_)
                     if process.admission.as_ref().is_some_and(|it| !it.control.allows_cleanup()) => {}
                 Input::Sweep(sweeps) => node.sweep(sweeps),
@@ -358,6 +357,10 @@ impl World {
             Told::Batch { number, outcome } => self.batch_told(number, outcome),
             Told::Calls { first, outcomes } => self.calls_told(first, &outcomes),
             Told::Reads { question, passes, result } => self.reads_told(question, passes, result),
+            Told::Pin { at, life, promise } => {
+                self.pin_told(at, life, &promise);
+                Ok(())
+            }
             Told::Removed(whose) => self.removal_told(whose),
             Told::Finalization { must_refuse, outcome } => self.finalization_told(must_refuse, &outcome),
         }

@@ -5,13 +5,12 @@
 
 use crate::checkers::reads::Read;
 use crate::checkers::scripts::{Call, Fate, Observation, Run, TAG};
-use crate::clients::INACTIVE;
 use crate::plan::MS;
 use crate::process::Input;
 use crate::random_commands::RandomCommands;
 use crate::world::{Next, Told, World};
 use bytes::{Buf, Bytes};
-use skink_engine::command::{Command, DatabaseCommand, KeyspaceCommand, Put, PutMode, Reply, StringCommand};
+use skink_engine::command::{Command, DatabaseCommand, Put, PutMode, Reply, StringCommand};
 use skink_engine::engine::{Draft, DraftError};
 use skink_replication::batch::round::{CallOutcome, Caller, Client, Ending, Round};
 use skink_replication::batch::{Refusal, WriteError};
@@ -164,6 +163,7 @@ impl World {
     fn instructions(&mut self, call: usize) -> Vec<Instruction> {
         let (random, known, number) = (&mut self.random.workload, self.reference.model(), call as u64 + 1_000_001);
         let command = match random.below(200) {
+            _ if self.plan.shard.is_some() => crate::shards::workload::script_command(random, number),
             0..10 => return vec![Instruction::Store(random.below(6) as u8)],
             10..20 => return vec![Instruction::Load(random.below(6) as u8)],
             20 => return vec![Instruction::RemoveScripts],
@@ -193,7 +193,6 @@ impl World {
             };
             self.checkers.scripts.calls[call].fate = fate;
             let Fate::Acknowledged(run) = fate else { continue };
-            self.checkers.retirement.check(invoked, false)?;
             self.scripts.acknowledged += 1;
             self.progress.calls.insert(at);
             // A call ends by reading the tag. As a read of its client, that orders it with all other requests.
@@ -253,7 +252,9 @@ impl World {
 
     /// Sometimes lets time pass inside a call, which may then find its round ended and the state changed.
     fn stall(&mut self) -> Result<(), String> {
-        if !self.has_faults || self.scripts.is_stalling || !self.random.timing.percent(2) {
+        // One shard cannot run ahead of the other.
+        let may_stall = self.has_faults && !self.scripts.is_stalling && self.plan.shard.is_none();
+        if !may_stall || !self.random.timing.percent(2) {
             return Ok(());
         }
         self.scripts.is_stalling = true;
@@ -262,9 +263,6 @@ impl World {
     }
 
     fn run_call(&mut self, call: usize, draft: &mut Draft) -> Result<Ending, DraftError> {
-        if self.plan.retires && draft.evaluate(&KeyspaceCommand::Exists { keys: Vec::new() }.into())? == INACTIVE {
-            return Ok(Ending::Refuse(Refusal::Unavailable("the cluster is not active".into())));
-        }
         let evaluate = |draft: &mut Draft, it: Command| draft.evaluate(&it).map(|reply| Observation::Reply(it, reply));
         let (number, mut seen) = (self.checkers.scripts.runs.len(), Vec::new());
         if self.plan.large_calls && call.is_multiple_of(4) {

@@ -296,7 +296,6 @@ fn removing_data_restores_service_on_full_disks() {
             collections: true,
             scripts: false,
             queues: false,
-            retires: false,
             upgrades: false,
             ..Plan::of_seed(seed, Rules::default(), None)
         });

@@ -1,12 +1,14 @@
 //! The checkers' hooks: they inspect the disk, outgoing messages and the state during a run, and everything at its end.
 
-use crate::checkers::linearizability::{self, Verdict};
-use crate::checkers::{acknowledged, e3, o2, o4, reads, refused, s2};
-use crate::clients::{Abandoned, INACTIVE};
-use crate::history::{Ending, State};
+use crate::checkers::{acknowledged, e3, linearizability, o2, o4, reads, refused, s2};
+use crate::clients::Abandoned;
+use crate::history::Ending;
 use crate::injected_bugs::InjectedBug;
 use crate::operations::ACCOUNTS;
+use crate::oracle::Oracle;
 use crate::plan::MAX_VALUE_LEN;
+use crate::shards::log::initial_state;
+use crate::shards::workload::is_not_served;
 use crate::world::World;
 use bytes::Bytes;
 use skink_engine::command::{Command, Context, Put, PutMode};
@@ -19,7 +21,7 @@ use skink_replication::types::wire::WireVersion;
 use std::sync::Arc;
 
 /// The execution context before the first instance.
-const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: MAX_VALUE_LEN as usize };
+pub const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: MAX_VALUE_LEN as usize };
 
 impl World {
     /// Checks a process after startup, when its state is that of its checkpoint.
@@ -232,39 +234,37 @@ impl World {
 
     /// Runs the final checks, once all replicas have executed everything.
     pub fn check_end(&mut self) -> Result<(), String> {
+        self.check_log()?;
+        self.check_accounts()?;
+        linearizability::check_all(&self.history, self.plan.is_usual())
+    }
+
+    /// Runs those of the final checks that also hold for one of several shards, and completes the history.
+    pub fn check_log(&mut self) -> Result<(), String> {
         for at in self.members() {
             if let Err(fault) = self.look_at_every_key(at)? {
                 return Err(format!("FAULT of {at} in the final check: {fault}"));
             }
         }
         refused::check(&self.batches, &self.reference)?;
-        self.check_accounts()?;
-        if !self.checkers.scripts.calls.is_empty() {
-            self.checkers.scripts.check(&self.reference, FIRST)?;
-        }
-        for Abandoned { mut call, object, batch } in self.clients.take_abandoned() {
-            if batch.and_then(|batch| self.reference.executed(batch)).is_some_and(|it| it.replies[0] != INACTIVE) {
+        for (operation, Abandoned { mut call, object, batch }) in self.clients.take_abandoned() {
+            let reply = |batch| self.reference.executed(batch)?.replies.get(self.batches.position(batch, operation));
+            if batch.and_then(reply).is_some_and(|reply| !is_not_served(reply)) {
                 call.ending = Ending::Happened;
                 self.history.add(&object, call);
             }
         }
-        for (object, calls) in self.history.objects() {
-            let initial = if object == "accounts" { State::Accounts(vec![0; ACCOUNTS]) } else { State::Value(None) };
-            match linearizability::check(calls, initial.clone()) {
-                Verdict::Linearizable => {}
-                // With an injected bug or a disabled rule, an error here would wrongly count as a detection.
-                Verdict::Undecided if !self.plan.is_usual() => {}
-                Verdict::Undecided => return Err(format!("UNDECIDED: the history of {object} has too many orders")),
-                Verdict::Wrong { explained } => {
-                    let count = calls.len();
-                    let first = linearizability::first_unexplained(calls, &initial);
-                    return Err(format!(
-                        "LINEARIZABILITY of {object}: {explained} of {count} calls linearize; first failure: {first:?}"
-                    ));
-                }
-            }
+        match self.plan.shard {
+            Some(_) => self.check_calls_and_reads(initial_state(&self.plan)),
+            None => self.check_calls_and_reads(self.reference.initial_model()),
         }
-        reads::check(&self.checkers.heard, self.reference.steps(), self.reference.initial_model(), FIRST)
+    }
+
+    fn check_calls_and_reads(&self, initial: impl Oracle) -> Result<(), String> {
+        if !self.checkers.scripts.calls.is_empty() {
+            self.checkers.scripts.check(&self.reference, initial.clone(), FIRST)?;
+        }
+        reads::check(&self.checkers.heard, self.reference.steps(), initial, FIRST)
     }
 
     /// Checks that transfers conserve the total balance, unless the workload overwrites accounts.

@@ -12,13 +12,14 @@ use crate::plan::{MS, Plan};
 use crate::queues::{self, Queues};
 use crate::random::RandomStreams;
 use crate::reference::Reference;
-use crate::retirement;
 use crate::scripts::{self, Scripts};
+use crate::shards::host::Promise;
+use crate::shards::workload::Redirects;
 use crate::small_disks::SpaceEvents;
 use crate::trace_hash::TraceHash;
 use crate::upgrade::Upgrade;
 use bytes::Bytes;
-use skink_engine::command::SplitId;
+use skink_engine::engine::PinnedCut;
 use skink_replication::batch::round::CallOutcome;
 use skink_replication::batch::{BatchOutcome, Refusal};
 use skink_replication::node::{ReadView, ReadyReads};
@@ -53,7 +54,6 @@ pub enum Next {
     Change,
     Upgrade,
     SetNotifications,
-    Retirement(retirement::Event),
     Operate,
     Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
@@ -80,6 +80,12 @@ pub enum Told {
         passes: ReadyReads,
         result: Result<ReadView, Refusal>,
     },
+    /// The barrier before a cut for a move has passed.
+    Pin {
+        at: usize,
+        life: u64,
+        promise: Promise<PinnedCut>,
+    },
     /// A replica's removal was acknowledged.
     Removed(usize),
     /// The outcome of a request to finalize the upgrade.
@@ -104,6 +110,7 @@ pub struct World {
     pub reference: Reference,
     pub batches: Batches,
     pub clients: Clients,
+    pub redirects: Redirects,
     pub scripts: Scripts,
     /// The keyspace notifications that all replicas have released.
     pub events: usize,
@@ -153,6 +160,7 @@ impl World {
             reference: Reference::new(&plan),
             batches: Batches::default(),
             clients: Clients::new(&plan),
+            redirects: Redirects::default(),
             scripts: Scripts::default(),
             events: 0,
             queues: Queues::default(),
@@ -204,9 +212,6 @@ impl World {
         }
         if plan.notifications {
             world.plan_in(100 * MS, Next::SetNotifications);
-        }
-        if plan.retires {
-            world.plan_in(600 * MS, Next::Retirement(retirement::Event::Retire(SplitId(1))));
         }
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
@@ -342,10 +347,6 @@ impl World {
             Next::Upgrade => self.advance_upgrade(),
             Next::SetNotifications => {
                 self.set_notifications();
-                Ok(())
-            }
-            Next::Retirement(event) => {
-                self.retirement_event(event);
                 Ok(())
             }
             Next::Operate => self.operate(),

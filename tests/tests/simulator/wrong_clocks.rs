@@ -82,6 +82,6 @@ fn majority_of_wrong_clocks_is_detected() {
         assert_eq!(world.run_checking_expiry(500, checker), Ok(()));
         world.machines[..2].iter().for_each(|machine| machine.clock.jump(offset));
         let what = world.run_checking_expiry(2000, checker).unwrap_err();
-        assert!(what.starts_with("C1"), "{what}");
+        assert!(what.starts_with("E4"), "{what}");
     }
 }

@@ -74,8 +74,9 @@ fn cluster_demo_runs_the_papers_pipeline() {
 fn sharded_demo_has_each_key_on_one_shard() {
     let _watchdog = Watchdog::minutes(5, "sharded_demo_has_each_key_on_one_shard");
     let text = run_demo(&["--shards", "2", "--keys", "16", "--seconds", "1"]);
-    let faults = ["shard a", "shard b", "kill -9 the leader       replica a", "kill -9 a follower       replica b"];
-    let checks = ["16 clients began at the wrong shard", "count keys", "count keys", "verify replica b3"];
+    let kills = ["kill -9 the leader       replica a", "kill -9 a follower       replica b"];
+    let faults = [&["shard a", "shard b", "move slots               8192-16383 from shard a"], &kills[..]].concat();
+    let checks = vec!["count keys", "count keys", "verify replica b3", "slots moved"];
     assert_steps(&text, &[faults, checks].concat());
     assert!(text.ends_with(" is present on every replica of exactly one shard.\n"), "{text}");
 }

@@ -7,6 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The empty file that marks a repository.
 pub(super) const MARKER: &str = "SKINK-BACKUPS";
+/// The file that lists the shards of the newest complete set, one name per line.
+pub(super) const SHARDS: &str = "SKINK-SHARDS";
 /// The folder of the backup in progress.
 pub(super) const PARTIAL: &str = "partial";
 /// The extension of a backup that is being removed.

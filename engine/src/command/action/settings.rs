@@ -1,28 +1,46 @@
-//! How commands change the [`Settings`], and what the settings allow.
+//! How commands change the [`Settings`].
 
-use super::{Action, Command};
-use crate::command::family::delivery::DeliveryCommand;
-use crate::command::family::hash::{HashCommand, HashOperation};
-use crate::command::family::keyspace::KeyspaceCommand;
+use super::Action;
+use crate::command::evaluation::Context;
+use crate::command::ownership::{OwnershipChange, Step};
 use crate::command::reply::CommandError;
 use crate::command::settings::Settings;
 use crate::key::Space;
+use std::sync::Arc;
 
 impl Settings {
-    /// Returns the settings after an action.
+    /// Returns the settings after an action. `has_keys` tells whether a database has any.
     ///
     /// # Errors
-    /// The action is a step of a split that these settings do not allow.
-    pub fn after(self, action: &Action) -> Result<Settings, CommandError> {
-        Ok(match *action {
-            Action::Finalize(version) => Settings { version: self.version.max(version), ..self },
-            Action::SetNotifications(notifications) => Settings { notifications, ..self },
-            Action::ChangeShard(change) => {
-                let (shard_state, ended_splits) = change.apply(self.shard_state, self.ended_splits)?;
-                Settings { shard_state, ended_splits, ..self }
+    /// These settings, or the keys, do not allow the action.
+    pub fn after(
+        &self,
+        action: &Action,
+        context: Context,
+        has_keys: impl Fn(Space) -> bool,
+    ) -> Result<Settings, CommandError> {
+        let mut next = self.clone();
+        match action {
+            Action::Finalize(version) if *version <= self.version => {}
+            Action::Finalize(_) if self.ownership.current_move().is_some() => return Err(CommandError::SlotsAreMoving),
+            Action::Finalize(version) => next.version = *version,
+            Action::SetNotifications(notifications) => next.notifications = *notifications,
+            Action::ChangeOwnership(change) => {
+                let OwnershipChange { step, .. } = &**change;
+                if let (Step::Export(_), false) = (step, self.ownership.is_shard())
+                    && let Some(database) = Space::databases().skip(1).find(|database| has_keys(*database))
+                {
+                    let text = format!(
+                        "database {database} has keys, but a shard has only database 0; move them there with MOVE, \
+                         or delete them"
+                    );
+                    return Err(CommandError::Other(text.into()));
+                }
+                next.ownership = Arc::new(self.ownership.after(change, context.revision, context.now_ms)?);
             }
-            _ => self,
-        })
+            _ => {}
+        }
+        Ok(next)
     }
 }
 
@@ -30,20 +48,6 @@ impl Action {
     /// Returns whether the action is on the [`Settings`] instead of records.
     #[inline]
     pub fn is_on_settings(&self) -> bool {
-        matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_))
-    }
-}
-
-impl Command {
-    /// Returns whether the command reads or writes for a client. The others change the settings, remove what no client
-    /// can see any more, or settle deliveries.
-    pub fn is_data_request(&self) -> bool {
-        match &self.action {
-            Action::Transaction(_) => true,
-            Action::Keyspace(KeyspaceCommand::Sweep { .. } | KeyspaceCommand::Reap { .. }) => false,
-            Action::Hash(HashCommand { operation: HashOperation::Sweep { .. }, .. }) => false,
-            Action::Delivery(DeliveryCommand::Return { .. }) => false,
-            action => !action.is_on_settings() && self.database != Space::DELIVERIES,
-        }
+        matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_))
     }
 }

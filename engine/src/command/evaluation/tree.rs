@@ -27,6 +27,7 @@
 
 mod change;
 mod check;
+mod comparison;
 mod journal;
 mod loan;
 mod node;
@@ -41,6 +42,7 @@ mod separator;
 mod tests;
 
 pub(crate) use check::{CheckError, check_collection};
+pub(in crate::command) use comparison::{RankChange, StoredTree};
 pub use loan::Loan;
 pub(crate) use loan::LoanState;
 pub(in crate::command) use open::OpenTree;

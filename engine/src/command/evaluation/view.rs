@@ -1,6 +1,7 @@
 //! Read access to the state, as evaluation needs it.
 
 use super::tree::{FieldExpiry, Head, Loan};
+use crate::command::ownership::Ownership;
 use crate::command::range::{Order, Range};
 use crate::command::reply::{CommandError, Entry, Versioned};
 use crate::command::settings::EvaluationSettings;
@@ -9,6 +10,7 @@ use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use bytes::Bytes;
+use std::sync::Arc;
 
 /// A key's current version, borrowed from the state.
 #[derive(Debug, Clone, Copy)]
@@ -116,6 +118,9 @@ pub enum Walk {
 pub trait View {
     /// Returns the state's settings.
     fn settings(&self) -> EvaluationSettings;
+
+    /// Returns the state's ownership, if it is a shard's.
+    fn shard(&self) -> Option<Arc<Ownership>>;
 
     /// Records that a command has looked for a key that has expired. This does not affect the state.
     fn note_expired(&self, _key: Key<'_>) {}

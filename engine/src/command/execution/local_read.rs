@@ -9,6 +9,7 @@ use crate::command::evaluation::Context;
 use crate::command::evaluation::budget::Budget;
 use crate::command::evaluation::tree::{Loan, PrivateTrees};
 use crate::command::evaluation::view::{Stored, View, Walk};
+use crate::command::ownership::Ownership;
 use crate::command::plan::Plan;
 use crate::command::range::{Order, Range};
 use crate::command::reply::Reply;
@@ -17,6 +18,7 @@ use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::position::Revision;
 use std::cell::Cell;
+use std::sync::Arc;
 
 /// The time of a local read, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +119,10 @@ impl ObservedView<'_> {
 impl View for ObservedView<'_> {
     fn settings(&self) -> EvaluationSettings {
         self.view.settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.view.shard()
     }
 
     fn note_expired(&self, key: Key<'_>) {

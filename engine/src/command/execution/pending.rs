@@ -4,6 +4,7 @@ use super::evaluate;
 use super::local_read::{ReadTime, read_local};
 use crate::command::evaluation::view::{Stored, View, Walk};
 use crate::command::evaluation::{Context, Effect, Effects};
+use crate::command::ownership::Ownership;
 use crate::command::plan::Plan;
 use crate::command::range::{Order, Range};
 use crate::command::reply::Reply;
@@ -11,6 +12,7 @@ use crate::command::settings::{EvaluationSettings, Settings};
 use crate::error::Fault;
 use crate::key::{Key, Space};
 use crate::version::ClusterVersion;
+use std::sync::Arc;
 
 /// The effects of a [blind](Plan::is_blind) command that has not been executed. They do not depend on the state, so
 /// a recovering replica can read one of its keys without installing the segments of the others.
@@ -18,23 +20,29 @@ use crate::version::ClusterVersion;
 pub struct PendingWrite {
     context: Context,
     effects: Effects,
+    shard: Option<Arc<Ownership>>,
 }
 
 impl PendingWrite {
-    /// Evaluates a command as an active cluster does. The result has no keys if the command is not blind, or fails,
-    /// for example on an oversized value.
-    pub fn of(plan: &Plan, context: Context) -> PendingWrite {
-        let empty = PendingWrite { context, effects: Effects::new() };
-        let outcome = plan.is_blind().then(|| evaluate(plan, &Alone(&empty), context));
+    /// Evaluates a command for a cluster that has this [ownership](View::shard). The result has no keys if the command
+    /// is not blind, or fails, for example on an oversized value.
+    pub fn of(plan: &Plan, context: Context, shard: Option<Arc<Ownership>>) -> PendingWrite {
+        let is_served = shard.as_ref().is_none_or(|shard| shard.check(plan).is_ok());
+        let empty = PendingWrite { context, effects: Effects::new(), shard };
+        let outcome = (plan.is_blind() && is_served).then(|| evaluate(plan, &Alone(&empty), context));
         let effects = outcome.map(|outcome| outcome.expect("an empty view has no faults").effects);
-        PendingWrite { context, effects: effects.unwrap_or_default() }
+        PendingWrite { effects: effects.unwrap_or_default(), ..empty }
     }
 
     /// Returns the part that writes `key`, if there is one.
     pub fn only(&self, key: Key<'_>) -> Option<PendingWrite> {
         let effect =
             self.effects.iter().find(|it| matches!(it, Effect::Put { key: put, .. } if put.as_key() == key))?;
-        Some(PendingWrite { context: self.context, effects: smallvec::smallvec![effect.clone()] })
+        Some(PendingWrite {
+            context: self.context,
+            effects: smallvec::smallvec![effect.clone()],
+            shard: self.shard.clone(),
+        })
     }
 
     /// Returns the version that the command gives to `key`, even if it has expired.
@@ -60,6 +68,10 @@ struct Alone<'w>(&'w PendingWrite);
 impl View for Alone<'_> {
     fn settings(&self) -> EvaluationSettings {
         Settings::at(ClusterVersion::OLDEST).for_evaluation()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.0.shard.clone()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

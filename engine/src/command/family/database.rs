@@ -5,20 +5,23 @@
 
 use super::chunks::read_all;
 use super::hash::{live_entry, live_len};
-use crate::command::description::{CostModel, Description, Keys, Usage, WorstCase};
+use crate::command::description::{Access, CostModel, Description, Keys, Usage, WorstCase};
 use crate::command::evaluation::view::{Stored, Walk};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
+use crate::command::ownership::{Activity, Ownership};
 use crate::command::pattern::{Matcher, Pattern};
 use crate::command::range::{Order, Range, RangeQuery};
 use crate::command::reply::sequence::{Form, Item, Sequence};
 use crate::command::reply::{CommandError, Entry, Reply};
 use crate::command::sizes::{Limit, MAX_EFFECTS, MAX_PAGE_BYTES, MAX_RANGE_LIMIT};
+use crate::key::slot::Slot;
 use crate::key::{Key, KeyHash, Space, ValueType};
 use crate::version::Since::Always;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The most keys that [`DatabaseCommand::DeleteRange`] examines, including those that have expired or do not match its
 /// pattern. Also about the most expired keys that [`DatabaseCommand::RandomKey`] passes over.
@@ -125,16 +128,35 @@ impl DatabaseCommand {
     }
 }
 
-/// Returns whether a key has not expired, and matches the pattern if there is one.
-fn is_selected(cx: &mut Evaluation<'_>, matcher: Option<&Matcher>, key: &[u8], stored: Stored<'_>) -> Evaluated<bool> {
-    if !stored.is_visible_at(cx.context.now_ms) {
-        return Ok(false);
+/// Decides which keys a command finds.
+struct Selection {
+    matcher: Option<Matcher>,
+    /// A shard has keys of other slots during a move, which it must not show.
+    shard: Option<Arc<Ownership>>,
+}
+
+impl Selection {
+    fn new(cx: &Evaluation<'_>, pattern: Option<&Pattern>) -> Selection {
+        let shard = cx.view.shard().filter(|shard| shard.activity != Activity::Idle);
+        Selection { matcher: pattern.map(Pattern::matcher), shard }
     }
-    let Some((is_match, work)) = matcher.map(|matcher| matcher.examine(key)) else { return Ok(true) };
-    if work > 0 {
-        cx.spend(Limit::Work, work)?;
+
+    /// Returns whether a key has not expired, and belongs to this cluster.
+    fn exists(&self, now_ms: u64, key: &[u8], stored: Stored<'_>) -> bool {
+        stored.is_visible_at(now_ms) && self.shard.as_ref().is_none_or(|shard| shard.owns(Slot::of(key)))
     }
-    Ok(is_match)
+
+    /// Returns whether a key [exists](Selection::exists), and matches the pattern if there is one.
+    fn includes(&self, cx: &mut Evaluation<'_>, key: &[u8], stored: Stored<'_>) -> Evaluated<bool> {
+        if !self.exists(cx.context.now_ms, key, stored) {
+            return Ok(false);
+        }
+        let Some((is_match, work)) = self.matcher.as_ref().map(|matcher| matcher.examine(key)) else { return Ok(true) };
+        if work > 0 {
+            cx.spend(Limit::Work, work)?;
+        }
+        Ok(is_match)
+    }
 }
 
 /// Visits every key in a query's range, with its version if it matches the pattern and has not expired.
@@ -143,9 +165,9 @@ fn walk(
     query: &RangeQuery,
     mut visit: impl FnMut(&mut Evaluation<'_>, &[u8], Option<Stored<'_>>) -> Evaluated<Walk>,
 ) -> Evaluated<()> {
-    let (view, matcher, mut result) = (cx.view, query.pattern.as_ref().map(Pattern::matcher), Ok(Walk::On));
+    let (view, selection, mut result) = (cx.view, Selection::new(cx, query.pattern.as_ref()), Ok(Walk::On));
     view.walk(cx.database, &query.narrowed(), query.order, &mut |key, stored| {
-        result = is_selected(cx, matcher.as_ref(), key, stored).and_then(|it| visit(cx, key, it.then_some(stored)));
+        result = selection.includes(cx, key, stored).and_then(|it| visit(cx, key, it.then_some(stored)));
         *result.as_ref().unwrap_or(&Walk::Stop)
     })?;
     result.map(drop)
@@ -236,7 +258,7 @@ fn rank_by_size(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
 }
 
 fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
-    let (mut count, mut examined) = (0, 0);
+    let (mut count, mut examined, shard) = (0, 0, cx.view.shard());
     walk(cx, query, |cx, key, matched| {
         if count == query.limit {
             return Ok(Walk::Stop);
@@ -250,6 +272,7 @@ fn delete_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
             return Err(CommandError::Other(text.into()).into());
         }
         if matched.is_some() {
+            shard.iter().try_for_each(|shard| shard.check_key(Key::new(cx.database, key), Access::Write))?;
             cx.spend(Limit::RangeDeletions, 1)?;
             cx.delete(&Bytes::copy_from_slice(key))?;
             cx.notify(EventClass::Generic, "del", key);
@@ -290,11 +313,11 @@ fn scan(
     pattern: Option<&Pattern>,
     type_name: Option<&[u8]>,
 ) -> Evaluated {
-    let (view, database, matcher) = (cx.view, cx.database, pattern.map(Pattern::matcher));
+    let (view, database, selection) = (cx.view, cx.database, Selection::new(cx, pattern));
     let (mut keys, mut result) = (Vec::new(), Ok(()));
     let mut visit = |key: &[u8], stored: Stored<'_>| -> Evaluated<()> {
         if type_name.is_none_or(|name| name.eq_ignore_ascii_case(stored.value_type.name().as_bytes()))
-            && is_selected(cx, matcher.as_ref(), key, stored)?
+            && selection.includes(cx, key, stored)?
         {
             cx.spend(Limit::ReplyBytes, key.len() as u64)?;
             keys.push(Reply::Bytes(Bytes::copy_from_slice(key)));
@@ -312,7 +335,7 @@ fn scan(
 
 /// Scans from a random cursor, wrapping around once, and picks the visible key with the lowest seeded hash.
 fn random_key(cx: &Evaluation<'_>, seed: u64) -> Evaluated {
-    let start = cx.view.random_cursor(seed);
+    let (start, selection) = (cx.view.random_cursor(seed), Selection::new(cx, None));
     let (mut cursor, mut has_wrapped, mut examined, mut limit) = (start, start == 0, 0, SAMPLE_LEN);
     let mut best: Option<(KeyHash, Bytes)> = None;
     // An empty database may still hold many tombstones, which a scan would have to pass.
@@ -321,7 +344,9 @@ fn random_key(cx: &Evaluation<'_>, seed: u64) -> Evaluated {
         cursor = cx.view.scan(cx.database, cursor, limit.min(MAX_EXAMINED_KEYS - examined), &mut |key, stored| {
             examined += 1;
             let rank = KeyHash::of(Key::new(cx.database, key), seed);
-            if stored.is_visible_at(cx.context.now_ms) && best.as_ref().is_none_or(|(lowest, _)| rank < *lowest) {
+            if selection.exists(cx.context.now_ms, key, stored)
+                && best.as_ref().is_none_or(|(lowest, _)| rank < *lowest)
+            {
                 best = Some((rank, Bytes::copy_from_slice(key)));
             }
         })?;

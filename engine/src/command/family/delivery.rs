@@ -20,6 +20,7 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
 use crate::command::range::{Order, Range};
 use crate::command::reply::{CommandError, Reply};
+use crate::key::slot::Slot;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use crate::version::Since::Always;
@@ -72,7 +73,7 @@ pub enum DeliveryCommand {
     /// and otherwise as `LPOP` does.
     Take { keys: Vec<Bytes>, is_kept: Vec<bool>, side: Side, slot: DeliverySlot, names_key: bool },
     /// If `slot` has a record of this revision, deletes it and pushes its element back to the list `key`. Replies with
-    /// [`RETURNED`], with [`DROPPED`] if the key has another type, or with null if there is no such record.
+    /// [`RETURNED`], with [`DROPPED`] if the key has another type or another shard, or with null if there is no such record.
     Return { slot: DeliverySlot, revision: Revision, key: Bytes },
 }
 
@@ -124,7 +125,9 @@ impl DeliveryCommand {
                     return Ok(Reply::Null);
                 };
                 clear(cx, slot)?;
-                if cx.lookup(key)?.is_some_and(|stored| stored.value_type != ValueType::List) {
+                // Only a restored shard can have a delivery from a slot that has moved.
+                let has_moved = cx.view.shard().is_some_and(|shard| !shard.owns(Slot::of(key)));
+                if has_moved || cx.lookup(key)?.is_some_and(|stored| stored.value_type != ValueType::List) {
                     return Ok(DROPPED);
                 }
                 let mut list = list::open(cx, key)?;

@@ -236,7 +236,7 @@ pub(super) fn live_entry(
     stored: Stored<'_>,
     with_value: bool,
 ) -> Evaluated<Entry> {
-    let entry = stored.to_entry(key, with_value);
+    let entry = Stored { revision: cx.visible_revision(key, stored), ..stored }.to_entry(key, with_value);
     Ok(Entry { size: live_len(cx, key, stored)?.unwrap_or(entry.size), ..entry })
 }
 

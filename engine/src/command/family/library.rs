@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The most bytes in the sources of all libraries.
 pub const MAX_LIBRARIES_LEN: usize = 16 << 20;
 /// The most bytes in the index, which every call of a function reads.
-pub(crate) const MAX_INDEX_LEN: usize = 256 << 10;
+pub const MAX_INDEX_LEN: usize = 256 << 10;
 
 /// What is known about a library without its source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,6 +29,7 @@ impl Condition {
         stored: Option<Stored<'_>>,
     ) -> Evaluated<Option<CommandError>> {
         let now_ms = cx.context.now_ms;
+        let visible = stored.map(|stored| Stored { revision: cx.visible_revision(key, stored), ..stored });
         let mut has = |value: &Bytes| -> Evaluated<bool> {
             let Some(string) = stored.map(Stored::of_string).transpose()? else { return Ok(false) };
             Ok(string.value_len() == value.len() && *read_all(cx, key, stored)? == **value)
@@ -36,9 +37,9 @@ impl Condition {
         let holds = match self {
             Condition::ValueIs(value) => has(value)?,
             Condition::ValueIsNot(value) => !has(value)?,
-            Condition::RevisionIs(revision) => stored.is_some_and(|it| it.has_revision(*revision, now_ms)),
+            Condition::RevisionIs(revision) => visible.is_some_and(|it| it.has_revision(*revision, now_ms)),
         };
-        Ok((!holds).then(|| CommandError::ConditionFailed { revision: stored.map(|stored| stored.revision) }))
+        Ok((!holds).then(|| CommandError::ConditionFailed { revision: visible.map(|it| it.revision) }))
     }
 }
 

@@ -235,7 +235,8 @@ fn replace(cx: &mut Evaluation<'_>, key: &Bytes, stored: Option<Stored<'_>>, val
 }
 
 fn reply_with(cx: &mut Evaluation<'_>, key: &[u8], stored: Option<Stored<'_>>) -> Evaluated {
-    let Some(Stored { revision, expires_at_ms, .. }) = stored else { return Ok(Reply::Missing) };
+    let Some(version) = stored else { return Ok(Reply::Missing) };
+    let (revision, expires_at_ms) = (cx.visible_revision(key, version), version.expires_at_ms);
     cx.spend(Limit::ReplyBytes, len_of(stored) as u64)?;
     Ok(Reply::Value(Versioned { value: read_all(cx, key, stored)?.into_owned().into(), revision, expires_at_ms }))
 }

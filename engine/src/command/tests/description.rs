@@ -2,6 +2,7 @@
 
 use super::cost;
 use super::{read, transaction};
+use crate::command::Ownership;
 use crate::command::family::collection::Indexes;
 use crate::command::family::keyspace::Property;
 use crate::command::family::list::ListOperation;
@@ -17,6 +18,7 @@ use crate::testing::state::{MapState, Records};
 use crate::testing::strategies::{Step, history, records};
 use proptest::prelude::{ProptestConfig, proptest};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2 * ProptestConfig::default().cases))]
@@ -41,6 +43,10 @@ struct Confined<'a>(&'a MapState, &'a BTreeMap<KeyBuf, Access>, &'a Command);
 impl View for Confined<'_> {
     fn settings(&self) -> EvaluationSettings {
         self.0.settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.0.shard()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -10,23 +10,29 @@ mod stream;
 use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::family::delivery::{DeliveryRecord, DeliverySlot};
 use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
+use crate::command::family::list::ListOperation;
 use crate::command::family::list::Side;
+use crate::command::family::migration::{ChangedKeys, Difference, Page};
 use crate::command::family::string::SubsequenceOutput;
 use crate::command::{
     Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, DumpCommand, Effect, Expiry,
     Flush, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition, Publish,
-    Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, ShardChange, SplitId, SplitStep, StringCommand,
-    Transaction, TreeId, Unmet,
+    Put, PutMode, Range, RangeQuery, RowCommand, RowOperation, StringCommand, Transaction, TreeId, Unmet,
 };
+use crate::command::{Context, Handover, ListCommand, Move, OwnershipChange, Step};
 use crate::key::slot::Slot;
+use crate::key::slot::SlotSet;
 use crate::key::{KeyBuf, Space, ValueType};
+use crate::position::Instance;
 use crate::position::Revision;
+use crate::testing::state::MapState;
 use crate::version::ClusterVersion;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Arc;
 
 /// The number of values that a tag of one byte can have.
 const TAG_VALUES: u8 = 128;
@@ -74,11 +80,44 @@ pub(super) fn samples() -> Vec<Command> {
     let pattern = Some(Pattern::Slot(Slot::of(b"key")));
     all.push(DatabaseCommand::CountRange(RangeQuery { pattern, ..RangeQuery::new(Range::all(), 2) }).into());
     all.push(apply_with_chunks());
-    for step in [SplitStep::Retire, SplitStep::Cancel, SplitStep::Replace, SplitStep::Activate] {
-        let last_ended = (step == SplitStep::Retire).then_some(SplitId(7));
-        all.push(Action::ChangeShard(ShardChange { step, split: SplitId(300), last_ended }).into());
-    }
+    all.extend(ownership_steps().map(|step| OwnershipChange { after_steps: 3, seen_steps: 300, step }.into()));
+    all.push(page().into());
     all
+}
+
+fn ownership_steps() -> [Step; 11] {
+    let slots: SlotSet = "0-5,300".parse().unwrap();
+    let moving = Move { slots: slots.clone(), peer: "b".into(), peer_cluster: 300, peer_steps: 2 };
+    [
+        Step::Export(moving.clone()),
+        Step::Freeze,
+        Step::Release { compared_at_ms: 300 },
+        Step::Abort("reason".into()),
+        Step::Finish,
+        Step::Import(moving),
+        Step::Own(Handover { time_ms: 300, revision: Revision::from_raw(7) }),
+        Step::Discard,
+        Step::Purged,
+        Step::Claim(slots.clone()),
+        Step::Confirm(slots),
+    ]
+}
+
+/// Returns a page with each kind of change.
+fn page() -> Page {
+    let run = |state: &mut MapState, instance, action: Action| {
+        let context = Context { revision: Instance::new(instance).unwrap().revision(0), now_ms: 1, max_value_len: 100 };
+        assert!(!state.execute(&action.into(), context).is_failure());
+    };
+    let mut state = MapState::new();
+    run(&mut state, 1, Put::new(PutMode::Upsert, "deleted", "value").into());
+    let old = Arc::new(state.clone());
+    run(&mut state, 2, KeyspaceCommand::Delete { keys: vec!["deleted".into()] }.into());
+    run(&mut state, 3, Put::new(PutMode::Upsert, "string", "value").into());
+    let operation = ListOperation::Push { side: Side::Left, elements: vec!["a".into()].into(), only_if_exists: false };
+    run(&mut state, 4, ListCommand::One { key: "list".into(), operation }.into());
+    let mut difference = Difference::new(Some(old), Arc::new(state), SlotSet::all(), ChangedKeys::All);
+    difference.next_page(3, 1000).unwrap().unwrap()
 }
 
 fn row() -> [RowOperation; 4] {

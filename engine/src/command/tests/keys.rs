@@ -1,6 +1,7 @@
 //! Tests of the limits on copying, and of the properties of a random key.
 
 use super::{Session, over, put};
+use crate::command::Ownership;
 use crate::command::family::database::MAX_EXAMINED_KEYS;
 use crate::command::{
     Command, DatabaseCommand, EvaluationSettings, Expiry, KeyspaceCommand, Limit, MAX_WRITTEN_LEN, Order, Put, PutMode,
@@ -12,6 +13,7 @@ use crate::position::Revision;
 use crate::version::ClusterVersion;
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 fn transaction(commands: Vec<Command>) -> Command {
     Command::from(Transaction { preconditions: Vec::new(), commands, all_or_nothing: true })
@@ -83,6 +85,10 @@ struct Expired(Cell<usize>);
 impl View for Expired {
     fn settings(&self) -> EvaluationSettings {
         Settings::at(ClusterVersion::NEWEST).for_evaluation()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        None
     }
 
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -2,6 +2,7 @@
 //! never reach.
 
 use super::{Session, over, put, transaction};
+use crate::command::Ownership;
 use crate::command::evaluation::budget::Budget;
 use crate::command::execution::{evaluate_part, evaluate_within};
 use crate::command::family::collection::Indexes;
@@ -23,6 +24,7 @@ use crate::testing::strategies::{records, single_command};
 use crate::version::ClusterVersion;
 use proptest::collection::vec;
 use proptest::proptest;
+use std::sync::Arc;
 
 fn delete(limit: u32) -> Command {
     Command::from(DatabaseCommand::DeleteRange(RangeQuery::new(Range::all(), limit)))
@@ -54,6 +56,10 @@ struct Keys(usize);
 impl View for Keys {
     fn settings(&self) -> EvaluationSettings {
         Settings::at(ClusterVersion::NEWEST).for_evaluation()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        None
     }
 
     fn stored(&self, _: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

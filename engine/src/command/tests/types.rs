@@ -38,7 +38,10 @@ fn only_commands_that_need_another_type_fail() {
             Action::Delivery(command) => matches!(command, DeliveryCommand::Take { .. }),
             Action::Apply(_) => continue,
             Action::Dump(_) => false,
-            Action::Publish(_) | Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeShard(_) => false,
+            Action::Publish(_) | Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => {
+                false
+            }
+            Action::Migrate(_) => false,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
             Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) | Action::Row(_) => {
                 false

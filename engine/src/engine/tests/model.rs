@@ -2,11 +2,12 @@
 //! histories, interleaved with maintenance, checkpoints, crashes and pinned cuts.
 
 use crate::backup::verify::verify;
-use crate::command::{Action, Command, Context, DatabaseCommand, Head, Reply, ShardChange, SplitId, SplitStep};
+use crate::command::{Command, Context, DatabaseCommand, Head, Move, Reply, Step as MoveStep};
 use crate::engine::{Engine, EngineOptions, PinnedCut};
 use crate::env::Environment;
 use crate::env::sim::{SimDisk, environment};
 use crate::key::record_len;
+use crate::key::slot::{Slot, SlotSet};
 use crate::position::{Instance, LogPosition};
 use crate::segment::{Content, Totals, compact, content_digest};
 use crate::testing::model::{Model, agree, entry};
@@ -126,7 +127,7 @@ impl World {
             Between::Reopen => self.reopen(),
             Between::Pin => {
                 let pin = self.engine.store().pin(instance(self.done.len()), self.now_ms());
-                self.pins.push((pin, self.model.entries().clone().into(), self.now_ms()));
+                self.pins.push((pin, self.model.clone(), self.now_ms()));
             }
             Between::Unpin => {
                 if !self.pins.is_empty() {
@@ -209,10 +210,7 @@ impl World {
         let context = Context { revision: instance(0).revision(0), now_ms: 0, max_value_len: MAX_VALUE_LEN };
         let store = self.engine.store();
         assert_eq!(store.settings(), self.model.settings());
-        check(&self.model.entries().clone().into(), 0, |command| match store.check_active() {
-            Ok(()) => store.execute(command, context).unwrap(),
-            Err(_) => store.pin(instance(0), 0).read(command).unwrap(),
-        });
+        check(&self.model, 0, |command| store.execute(command, context).unwrap());
         // S3 holds for the files after a write-back.
         self.engine.store().write_back_for_cut().unwrap();
         assert_eq!(
@@ -248,7 +246,8 @@ pub(super) fn check(model: &Model, now_ms: u64, mut execute: impl FnMut(&Command
         for (read, expected) in model.read_back(database, now_ms) {
             assert_eq!(execute(&read), expected, "{read:?}");
         }
-        let visible = || model.visible(database, now_ms);
+        let ownership = model.settings().ownership;
+        let visible = || model.visible(database, now_ms).filter(|(name, _)| ownership.owns(Slot::of(name)));
         let mut scanned = scan_all(database, 2, &mut execute);
         scanned.sort();
         assert_eq!(scanned, visible().map(|(name, _)| name.clone()).collect::<Vec<_>>());
@@ -257,10 +256,25 @@ pub(super) fn check(model: &Model, now_ms: u64, mut execute: impl FnMut(&Command
     }
 }
 
-/// Generates steps of a few splits, in any order.
-fn shard_change() -> impl Strategy<Value = ShardChange> {
-    let step = prop_oneof![8 => Just(SplitStep::Retire), 4 => Just(SplitStep::Cancel), 1 => Just(SplitStep::Replace)];
-    (step, 0..4_u64).prop_map(|(step, split)| ShardChange { step, split: SplitId(split), last_ended: None })
+/// Returns the slots with even numbers.
+fn moving_slots() -> SlotSet {
+    Slot::all().step_by(2).collect()
+}
+
+fn export() -> MoveStep {
+    MoveStep::Export(Move { slots: moving_slots(), peer: "other".into(), peer_cluster: 1, peer_steps: 0 })
+}
+
+/// Generates the steps of a source, in any order.
+fn move_step() -> impl Strategy<Value = MoveStep> {
+    prop_oneof![
+        3 => Just(export()),
+        4 => Just(MoveStep::Freeze),
+        4 => Just(MoveStep::Release { compared_at_ms: 0 }),
+        1 => Just(MoveStep::Abort("reason".into())),
+        1 => Just(MoveStep::Claim(moving_slots())),
+        2 => Just(MoveStep::Purged),
+    ]
 }
 
 proptest! {
@@ -268,15 +282,15 @@ proptest! {
 
     #[test]
     #[ignore = "slow: takes a few seconds"]
-    fn engine_matches_model_across_retirements(
+    fn engine_matches_model_as_the_source_of_moves(
         steps in history(40..=80),
-        between in vec((between(), proptest::option::weighted(0.15, shard_change())), 80),
+        between in vec((between(), proptest::option::weighted(0.2, move_step())), 80),
     ) {
         let mut world = World::new();
-        for (mut step, (between, change)) in steps.into_iter().zip(between) {
-            if let Some(change) = change {
-                let last_ended = world.model.settings().ended_splits.last();
-                step.command = Action::ChangeShard(ShardChange { last_ended, ..change }).into();
+        for (index, (mut step, (between, change))) in steps.into_iter().zip(between).enumerate() {
+            // Only a cluster without keys in other databases can become a shard.
+            if let Some(change) = if index == 0 { Some(export()) } else { change } {
+                step.command = world.model.settings().ownership.change(change).into();
             }
             world.step(step);
             world.between(between);

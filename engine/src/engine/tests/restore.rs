@@ -4,7 +4,6 @@
 mod corruption;
 mod interrupted;
 mod on_demand;
-mod split;
 
 use super::model::{check, instance};
 use super::{get, options, put};

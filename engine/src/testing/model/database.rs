@@ -1,8 +1,9 @@
 //! The model's commands on whole databases and on ranges. Every range fits one page.
 
-use super::{Checked, Execution, ONE_OF, SOME_OF, UNSPECIFIED, entry, matches};
+use super::{Checked, Execution, ONE_OF, SOME_OF, UNSPECIFIED, entry, matches, slots};
 use crate::command::{CommandError, DatabaseCommand, Entry, Limit, MAX_RANGE_LIMIT, Order, Range, RangeQuery, Reply};
 use crate::key::ValueType;
+use crate::key::slot::Slot;
 use crate::testing::state::Record;
 use bytes::Bytes;
 use std::ops::RangeBounds;
@@ -25,6 +26,10 @@ impl Execution<'_> {
             DatabaseCommand::DeleteRange(query) => {
                 let names: Vec<Bytes> =
                     self.selected(query).take(query.limit as usize).map(|(name, _)| name.clone()).collect();
+                let is_refused = |slot: &Slot| slots::refuses(&self.model.settings.ownership, *slot, true);
+                if let Some(slot) = names.iter().map(|name| Slot::of(name)).find(is_refused) {
+                    return Err(CommandError::NotServed(slot));
+                }
                 if names.len() > MAX_RANGE_LIMIT as usize {
                     return Err(TOO_MANY_DELETED);
                 }
@@ -58,6 +63,7 @@ impl Execution<'_> {
         let mut selected: Vec<_> = self.model.visible(self.database, self.context.now_ms).collect();
         selected
             .retain(|(name, _)| bounds.contains(*name) && query.pattern.as_ref().is_none_or(|it| matches(it, name)));
+        selected.retain(|(name, _)| self.model.settings.ownership.owns(Slot::of(name)));
         if query.order == Order::Descending {
             selected.reverse();
         }

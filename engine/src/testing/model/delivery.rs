@@ -5,6 +5,7 @@ use crate::command::family::delivery::{DROPPED, DeliveryRecord, RETURNED};
 use crate::command::family::list::ListOperation;
 use crate::command::{DeliveryCommand, ListCommand, Reply};
 use crate::key::ValueType;
+use crate::key::slot::Slot;
 use crate::testing::state::Record;
 use bytes::Bytes;
 
@@ -40,6 +41,9 @@ impl Execution<'_> {
                 let DeliveryRecord { side, element, .. } =
                     DeliveryRecord::decode(&record.value).expect("the model wrote it");
                 self.model.entries.remove(&slot.key().to_buf());
+                if !self.model.settings.ownership.owns(Slot::of(&key)) {
+                    return Ok(DROPPED);
+                }
                 let operation = ListOperation::Push { side, elements: vec![element].into(), only_if_exists: false };
                 Ok(if self.lists(&ListCommand::One { key, operation }).is_ok() { RETURNED } else { DROPPED })
             }

@@ -214,8 +214,6 @@ impl PartialBatch {
     /// Returns what the batch leaves in a key, if its last command on the key is a successful, unexecuted blind write
     /// of several keys. A write of one key is cheaper to execute.
     pub(crate) fn pending_write(&mut self, cx: &Context, work: &Work<'_>, key: &ReadKey) -> Option<PendingWrite> {
-        // No barrier precedes the batch, so it will execute in the current shard state.
-        cx.engine.store().check_active().ok()?;
         let loaded = self.loaded.as_mut()?;
         let considered = if cx.options.order.rules.hold(Rule::PendingWriteIsLast) { usize::MAX } else { 1 };
         let number = loaded.touching(key.hash.digest()).take(considered).last()?;
@@ -227,7 +225,9 @@ impl PartialBatch {
             now_ms: work.time_ms,
             max_value_len: cx.engine.format().shape.max_value_len as usize,
         };
-        let evaluate = || PendingWrite::of(&loaded.commands[number].plan, context);
+        // No barrier precedes the batch, so it will execute with the current slots.
+        let shard = || cx.engine.store().shard().filter(|_| cx.options.order.rules.hold(Rule::PendingWriteChecksSlots));
+        let evaluate = || PendingWrite::of(&loaded.commands[number].plan, context, shard());
         loaded.pending.entry(number).or_insert_with(evaluate).only(key.key())
     }
 

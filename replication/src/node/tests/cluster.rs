@@ -30,7 +30,7 @@ pub(super) const ENGINE: EngineOptions = EngineOptions {
     max_value_len: 1 << 10,
     identity: Some(Identity { cluster: 7, seed: 8 }),
     version: ClusterVersion::NEWEST,
-    slots: None,
+    is_shard: false,
 };
 /// Ticks for which a session stays open after one of its ends is removed from the cluster.
 const FAREWELL: u64 = 100;

@@ -32,7 +32,7 @@ fn founding() -> Founding {
         segments: 2,
         max_value_len: 1024,
         disks,
-        slots: None,
+        is_shard: false,
         version: ClusterVersion::NEWEST,
     }
 }
@@ -48,7 +48,7 @@ fn announcement(id: u32, members: &[u8]) -> Announcement {
         log_file_len: None,
         incarnations: Vec::new(),
         reached: Vec::new(),
-        shard: None,
+        is_shard: false,
     }
 }
 

@@ -26,7 +26,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     max_value_len: 1024,
     identity: None,
     version: ClusterVersion::NEWEST,
-    slots: None,
+    is_shard: false,
 };
 
 fn at(instance: u64) -> Instance {
@@ -71,7 +71,7 @@ impl Fixture {
             segments: 2,
             max_value_len: 1024,
             disks,
-            slots: None,
+            is_shard: false,
             version: ClusterVersion::NEWEST,
         });
         let label = Label {
@@ -140,7 +140,7 @@ impl Fixture {
     fn restore(&self, scope: Scope) -> Result<(Report, String), Error> {
         let (source, target) = (Path::new(SOURCE), Path::new(TARGET));
         let options = RestoreOptions::default();
-        let request = Request { source, target, scope, revision_steps: None, clock_reset: None, shard: None, options };
+        let request = Request { source, target, scope, revision_steps: None, clock_reset: None, options };
         let report = restore(&self.environment, request, &Interrupt::default())?;
         let (engine, _) = Engine::open(self.environment.clone(), target, OPTIONS).unwrap();
         let value = engine.store().read(b"key".into(), 0, |stored| stored.map(|stored| stored.value.to_vec())).unwrap();

@@ -144,6 +144,7 @@ impl World {
                 |probe: &Command| Some(self.stale.as_ref().unwrap_or(&self.state).evaluate(probe, self.context).reply);
             client.flight = match client.waiter.advance(events, &Arc::clone(&client.woken).into(), read) {
                 Some(WaiterStep::Answer(frame)) => return self.answer(id, &frame),
+                Some(WaiterStep::Redirect(slot)) => panic!("an unsharded state has refused slot {slot}"),
                 Some(WaiterStep::Probe(probe)) => Some(Flight::Sent(probe, Shape::Probe)),
                 Some(WaiterStep::Attempt(command)) => Some(Flight::Sent(command, Shape::Attempt)),
                 None => None,

@@ -19,6 +19,7 @@ use crate::resp::Frame;
 use parking_lot::Mutex;
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::key::Key;
+use skink_engine::key::slot::Slot;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -47,6 +48,17 @@ pub(crate) enum WaiterStep {
     Attempt(Command),
     /// Send this reply and drop the waiter. It has taken nothing.
     Answer(Frame),
+    /// Answer that the shard does not serve this slot any more.
+    Redirect(Slot),
+}
+
+impl WaiterStep {
+    fn failing_with(reply: Reply) -> WaiterStep {
+        match reply {
+            Reply::Failed(CommandError::NotServed(slot)) => WaiterStep::Redirect(slot),
+            reply => WaiterStep::Answer(Shape::Plain.present(reply)),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -123,7 +135,7 @@ impl Waiter {
         self.phase = match step {
             Some(WaiterStep::Probe(_)) => Phase::Probing,
             Some(WaiterStep::Attempt(_)) => Phase::Attempting,
-            Some(WaiterStep::Answer(_)) | None => Phase::Asleep,
+            Some(WaiterStep::Answer(_) | WaiterStep::Redirect(_)) | None => Phase::Asleep,
         };
         step
     }
@@ -191,7 +203,7 @@ impl Waiter {
             self.has_failed = true;
             return Some(self.probe());
         }
-        Some(WaiterStep::Answer(Shape::Plain.present(reply)))
+        Some(WaiterStep::failing_with(reply))
     }
 
     /// Makes an attempt if the local state lacks the command's consumer, so that its group lists it while it waits.
@@ -205,7 +217,7 @@ impl Waiter {
         let probe = sources::probe(&self.command, &self.sources);
         match read(&probe).map(sources::split) {
             Some(probed) if !sources::is_unresolved(&self.command) => match self.judge(&probed) {
-                Some(WaiterStep::Answer(_)) => Some(WaiterStep::Probe(probe)),
+                Some(WaiterStep::Answer(_) | WaiterStep::Redirect(_)) => Some(WaiterStep::Probe(probe)),
                 step => step,
             },
             _ => Some(WaiterStep::Probe(probe)),
@@ -223,7 +235,7 @@ impl Waiter {
         if let Some(gone) =
             failures.find(|reply| is_group || !matches!(reply, Reply::Failed(CommandError::WrongType(_))))
         {
-            return Some(WaiterStep::Answer(Shape::Plain.present(gone.clone())));
+            return Some(WaiterStep::failing_with(gone.clone()));
         }
         if !self.ticket.claim(probed.iter().map(sources::supply)) {
             return None;

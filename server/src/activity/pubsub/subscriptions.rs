@@ -21,11 +21,13 @@ pub(crate) struct Subscriptions {
     names: [BTreeSet<Bytes>; 3],
     /// One entry for each time that a name has provisionally entered or left `names`.
     toggled: Vec<(Kind, Bytes)>,
+    /// The steps of the shard's ownership when the sharded channels were last compared with it.
+    pub(crate) slots_checked_at: u64,
 }
 
 impl Subscriptions {
     pub(crate) fn new(registry: Arc<Mutex<Registry>>, id: u64) -> Subscriptions {
-        Subscriptions { registry, id, names: Default::default(), toggled: Vec::new() }
+        Subscriptions { registry, id, names: Default::default(), toggled: Vec::new(), slots_checked_at: 0 }
     }
 
     /// Returns the numbers of channels, patterns and shard channels.

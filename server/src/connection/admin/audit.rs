@@ -10,7 +10,7 @@ use crate::context::reconfigure;
 use crate::history::{Actor, Event, History, Kind};
 use crate::observability::info;
 use crate::proxy::Observer;
-use crate::redis::{AdminRequest, CommandSpec, ConnectionRequest};
+use crate::redis::{AdminRequest, CommandSpec, ConnectionRequest, SlotRequest};
 use crate::resp::Frame;
 use crate::statement::{ShowTopic, Statement};
 use skink_engine::command::{Action, Command, CommandError, DatabaseCommand, Reply};
@@ -38,7 +38,9 @@ pub(crate) fn command(
             MembershipChange::Add { replica, address } => format!(" {replica} {address}"),
             MembershipChange::Remove { replica } => format!(" {replica}"),
         },
-        ConnectionRequest::Admin(AdminRequest::ChangeShard(_, split)) => format!(" {split}"),
+        ConnectionRequest::Admin(AdminRequest::Slots(SlotRequest::Move(slots, _) | SlotRequest::Assign(slots))) => {
+            format!(" {slots}")
+        }
         ConnectionRequest::Admin(AdminRequest::ConfigSet(pairs)) => reconfigure::valid_pairs(server, pairs),
         _ => String::new(),
     };

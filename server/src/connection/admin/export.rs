@@ -93,9 +93,6 @@ impl Snapshot {
 
     /// Answers `STATEMENT NEXT`, unless the cursor reads a search.
     fn cursor_page(&mut self) -> Result<(Reply, Shape), Fault> {
-        if let Err(error) = self.cut.store().check_active() {
-            return Ok((Reply::Failed(error), Shape::Plain));
-        }
         Ok(match self.page(self.database.unwrap_or_default(), self.position.clone())? {
             Ok(entries) => (Reply::Entries { entries, is_truncated: false }, Shape::Rows),
             Err(error) => (error, Shape::Plain),
@@ -137,7 +134,9 @@ impl Snapshot {
         self.cut.walk(database, &range, order, &mut |key, stored| {
             let is_selected =
                 stored.is_visible_at(self.now_ms) && matcher.as_ref().is_none_or(|glob| glob.matches(key));
-            if is_selected && entries.len() < max_rows {
+            if let Some(stored) = self.cut.ownership().shown(key, stored).filter(|_| is_selected)
+                && entries.len() < max_rows
+            {
                 bytes += key.len() + stored.value_len();
                 entries.push(stored.to_entry(key, true));
             }
@@ -229,10 +228,7 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
             Ok(pinned) => pinned,
             Err(failure) => return failure,
         };
-        // A cursor is a data request, and an export is administration.
-        if database.is_some()
-            && let Err(error) = cut.store().check_active()
-        {
+        if let Err(error) = cut.ownership().check_confirmed() {
             return OperationResult::LocalRead(Ok(Reply::Failed(error)), Shape::Plain);
         }
         let reply = match database {

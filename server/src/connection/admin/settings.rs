@@ -1,5 +1,4 @@
-//! `CONFIG GET`, `CONFIG SET` and `SHARD`. They need a quorum only for the replicated settings:
-//! `notify-keyspace-events` and the shard state.
+//! `CONFIG GET` and `CONFIG SET`. They need a quorum only for `notify-keyspace-events`, which is replicated.
 
 use crate::connection::ThreadContext;
 use crate::connection::pipeline::Pipeline;
@@ -11,17 +10,12 @@ use crate::proxy::Submission;
 use crate::proxy::errors::StepError;
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{
-    Action, Notifications, Pattern, Reply, Settings, ShardChange, SplitId, SplitStep, WriteKind,
-};
+use skink_engine::command::{Action, Notifications, Pattern, Reply, Settings, WriteKind};
 use skink_replication::batch::{Refusal, WriteError};
 use skink_replication::node::ReadSet;
 use skink_replication::runtime::Replica;
 use std::rc::Rc;
 use std::sync::Arc;
-
-const NO_CLUSTER_PROTOCOL: &str = "ERR this server does not use the Redis Cluster protocol, so its clients could not \
-    follow a split; start every replica with --redis-cluster, and switch the clients to cluster mode first";
 
 /// Handles `CONFIG GET` outside a transaction.
 pub(crate) fn get(server: &Arc<ServerContext>, patterns: Vec<Bytes>, pipeline: &mut Pipeline) {
@@ -63,22 +57,9 @@ pub(super) fn set(context: &Rc<ThreadContext>, pairs: &[(Bytes, Bytes)], client:
     pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
 }
 
-/// Handles `SHARD`.
-pub(super) fn change_shard(context: &Rc<ThreadContext>, step: SplitStep, split: SplitId, pipeline: &mut Pipeline) {
-    if step == SplitStep::Retire && context.server.shards.is_none() {
-        return pipeline.error(NO_CLUSTER_PROTOCOL);
-    }
-    let context = Rc::clone(context);
-    let operation = async move {
-        let result = write_shard_change(&context, step, split).await;
-        OperationResult::Frame(result.map_or_else(|error| Frame::error(error.to_string()), |()| Frame::OK))
-    };
-    pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
-}
-
 /// Reads the replicated settings linearizably. Their changes conflict with everything, so even a read of no keys waits
 /// for them.
-async fn read_settings(replica: &Arc<Replica>) -> Result<Settings, Refusal> {
+pub(in crate::connection) async fn read_settings(replica: &Arc<Replica>) -> Result<Settings, Refusal> {
     let source = Arc::clone(replica);
     let no_keys = ReadSet::Keys(Default::default());
     let settings = read_barrier(Arc::clone(replica), no_keys, false, move |_| source.engine().store().settings());
@@ -93,20 +74,7 @@ async fn write_flags(context: &ThreadContext, flags: Notifications) -> Result<()
         return Ok(());
     }
     replica.admit(WriteKind::Add)?;
-    write(context, Action::SetNotifications(flags)).await
-}
-
-/// Replicates a step of a split.
-async fn write_shard_change(context: &ThreadContext, step: SplitStep, split: SplitId) -> Result<(), StepError> {
-    let replica = &context.server.replica;
-    let last_ended = read_settings(replica).await?.ended_splits.last();
-    // A split is a way out of a full disk, so it may use the reserve, as deletions do.
-    replica.admit(WriteKind::LogOnly)?;
-    write(context, Action::ChangeShard(ShardChange { step, split, last_ended })).await
-}
-
-async fn write(context: &ThreadContext, action: Action) -> Result<(), StepError> {
-    let plan = context.plan(action.into());
+    let plan = context.plan(Action::SetNotifications(flags).into());
     context.server.replica.engine().check_version(&plan).map_err(WriteError::rejected)?;
     let reply = context.proxy.execute(Submission::of_write(plan, None)).await?;
     if let Reply::Failed(error) = reply { Err(error.into()) } else { Ok(()) }

@@ -19,7 +19,9 @@ use crate::proxy::Submission;
 use crate::proxy::errors::{StepError, report_fault};
 use crate::resp::Frame;
 use bytes::Bytes;
-use skink_engine::command::{Command, CommandError, KeyGrowth, KeyspaceCommand, MAX_EFFECTS, Plan, Reply, View};
+use skink_engine::command::{
+    Command, CommandError, DatabaseCommand, KeyGrowth, KeyspaceCommand, MAX_EFFECTS, Plan, Reply, View,
+};
 use skink_engine::engine::{PinnedCut, Store};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{Space, record_len};
@@ -70,7 +72,7 @@ struct Flush {
 impl Flush {
     async fn run(&mut self, actor: Actor) -> Result<(), StepError> {
         let cut = self.pin().await?;
-        self.context.server.replica.engine().store().check_active()?;
+        cut.ownership().check(&self.context.plan(Command::new(self.database, DatabaseCommand::Flush)))?;
         let revision = cut.instance().next().revision(0);
         audit::flush_in_steps(&self.context.server.history, actor, self.database, revision);
         self.cut = Some(cut);
@@ -133,7 +135,8 @@ impl Flush {
         let reservation = self.admit(&step).await?;
         let submission = Submission::of_write(step, Some(reservation)).timed_by(Some(self.stopwatch.clone()));
         let result = self.context.proxy.execute(submission).await;
-        self.has_deleted |= !matches!(result, Err(WriteError::Refused(_)) | Ok(Reply::Failed(CommandError::Inactive)));
+        self.has_deleted |=
+            !matches!(result, Err(WriteError::Refused(_)) | Ok(Reply::Failed(CommandError::NotServed(_))));
         if let Reply::Failed(error) = result? { Err(error.into()) } else { Ok(()) }
     }
 

@@ -113,11 +113,14 @@ impl Scan {
 
     /// Runs one slice, with expiry evaluated at `now_ms`. It always makes progress unless the page is full.
     pub(crate) fn advance(&mut self, cut: &PinnedCut, now_ms: u64) -> Stop {
+        if let Err(error) = cut.ownership().check_confirmed() {
+            return error.into();
+        }
         let stop = if self.found == self.max_found { Stop::Finished } else { self.walk(cut, now_ms) };
         if let Stop::Finished = stop {
             self.max_found = self.found;
         }
-        cut.store().check_active().map_or_else(Stop::from, |()| stop)
+        stop
     }
 
     fn walk(&mut self, cut: &PinnedCut, now_ms: u64) -> Stop {
@@ -128,8 +131,8 @@ impl Scan {
             let is_candidate = stored.value_type == ValueType::Hash
                 && stored.is_visible_at(now_ms)
                 && matcher.as_ref().is_none_or(|matcher| matcher.matches(key));
-            let examined =
-                if is_candidate { self.examine(&slice, Bytes::copy_from_slice(key), stored) } else { Ok(()) };
+            let shown = is_candidate.then(|| cut.ownership().shown(key, stored)).flatten();
+            let examined = shown.map_or(Ok(()), |stored| self.examine(&slice, Bytes::copy_from_slice(key), stored));
             let next = match examined {
                 Ok(()) if !slice.is_over() => return Walk::On,
                 Ok(()) => Bound::Excluded(Bytes::copy_from_slice(key)),

@@ -173,7 +173,7 @@ impl Watches {
 /// Returns the revisions that were just read, or the error reply.
 fn check_found(replica: &Replica, found: Result<Vec<Precondition>, Fault>) -> Result<Vec<Precondition>, StepError> {
     let found = found.map_err(|fault| StepError::Read(report_fault(replica, &fault)))?;
-    replica.engine().store().check_active()?;
+    found.iter().try_for_each(|it| replica.engine().store().check_readable(it.key.as_key()))?;
     Ok(found)
 }
 

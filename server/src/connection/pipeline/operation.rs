@@ -60,6 +60,8 @@ impl Effect {
 
 /// The outcome of an operation.
 pub(crate) enum OperationResult {
+    /// The held request passes the gate again.
+    Resume,
     /// The result of a local read, and its reply shape.
     LocalRead(Result<Reply, Fault>, Shape),
     /// The result of a read through the replicated log, and its reply shape.
@@ -230,10 +232,6 @@ pub(crate) fn read_pinned(
                 (cut.read_large(&plan, time).transpose(), permit)
             };
             let outcome = run_blocking(read).await;
-            // The read may have taken seconds.
-            if let Err(error) = replica.engine().store().check_active() {
-                return OperationResult::LocalRead(Ok(Reply::Failed(error)), shape);
-            }
             match outcome {
                 Ok((Some(result), _)) => return OperationResult::LocalRead(result, shape),
                 Ok((None, _)) => is_settled = true,
@@ -318,7 +316,7 @@ pub(crate) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_st
     let counted_replica = Arc::clone(replica);
     let count = move |_: &ReadView| {
         let store = counted_replica.engine().store();
-        store.check_active().map_or_else(Reply::Failed, |()| Reply::count(store.key_count_in(database)))
+        store.ownership().check_confirmed().map_or_else(Reply::Failed, |()| Reply::count(store.key_count_in(database)))
     };
     let counted = read_barrier(Arc::clone(replica), ReadSet::Everything, is_stale || replica.is_current(), count);
     Box::pin(async move {

@@ -219,6 +219,10 @@ impl Output {
             // Most writes have this reply, which is the same in any shape.
             Reply::Written(_) => return self.writer().ok(),
             Reply::Transaction(_) => self.ending = Ending::Committed,
+            Reply::Failed(CommandError::NotServed(slot)) => {
+                let error = self.context.server.not_served(*slot);
+                return self.writer().error(error);
+            }
             Reply::Failed(error) => {
                 if reply.is_too_long() || matches!(error, CommandError::OutOfMemory(_)) {
                     self.log_refusal(error);

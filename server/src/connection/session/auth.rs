@@ -129,15 +129,21 @@ impl Auth {
 
     /// Adopts the user's current rules. Returns `false` if it was removed or disabled. Unless the users have changed,
     /// this costs one atomic load.
+    #[inline]
     pub(crate) fn follow_users(&mut self) -> bool {
         if self.users.has_changed().unwrap_or(false) {
-            let users = Arc::clone(&self.users.borrow_and_update());
-            (self.wakeup, self.has_changed) = (None, true);
-            if let State::Authenticated(user) = &self.state {
-                self.state = State::of_user(&users, user);
-            }
+            self.adopt_users();
         }
         !matches!(self.state, State::Revoked)
+    }
+
+    #[cold]
+    fn adopt_users(&mut self) {
+        let users = Arc::clone(&self.users.borrow_and_update());
+        (self.wakeup, self.has_changed) = (None, true);
+        if let State::Authenticated(user) = &self.state {
+            self.state = State::of_user(&users, user);
+        }
     }
 
     /// Returns whether the user or its rules have changed since the last call.

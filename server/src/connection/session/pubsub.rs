@@ -154,7 +154,10 @@ pub(crate) fn deliver(
     }
     // After the last message, an unrequested `sunsubscribe` makes libraries subscribe at the channel's new shard.
     let slot_check = slot_check.filter(|_| messages.is_empty() && bytes > 0 && subscriptions.is_settled());
-    let moved = slot_check.map_or_else(Vec::new, |check| check.moved(subscriptions.names(SubscriptionKind::Shard)));
+    let mut checked_at = subscriptions.slots_checked_at;
+    let moved = slot_check.map(|check| check.moved(subscriptions.names(SubscriptionKind::Shard), &mut checked_at));
+    let moved = moved.unwrap_or_default();
+    subscriptions.slots_checked_at = checked_at;
     let has_moved = !moved.is_empty();
     if has_moved {
         subscriptions.remove(SubscriptionKind::Shard, moved).write(&mut output.writer());

@@ -1,10 +1,9 @@
 //! The files of the Redis Cluster protocol: the shard map, and the login and certificates for polling.
 
 use super::link::{Connector, ConnectorContents, ShardAccessError};
-use crate::config::{ServerConfig, Shard, ShardMap, ShardMapError, Sharding};
+use crate::config::{ServerConfig, ShardMap, ShardMapError, Sharding};
 use crate::util::hot_reload::{FileContents, HotReloaded, Loader};
 use serde::{Deserialize, Serialize};
-use skink_replication::runtime::ShardOptions;
 use thiserror::Error;
 
 /// A file that a shard needs cannot be used.
@@ -41,12 +40,6 @@ impl ShardFiles {
         let path = config.sharding.as_ref().and_then(Sharding::map);
         let map = path.map(|path| HotReloaded::open(vec![path.into()], read, previous.map)).transpose()?;
         Ok(ShardFiles { map, connector: Connector::open(&config.shard_access, previous.connector)? })
-    }
-
-    /// Returns the settings with which the replica of the shard with this name starts.
-    pub(crate) fn options(&self, name: &str) -> ShardOptions {
-        let entry = self.map.as_ref().and_then(|map| map.get().named(name).map(Shard::entry));
-        ShardOptions { name: name.into(), entry }
     }
 
     pub(crate) fn contents(&self) -> ShardFileContents {

@@ -30,8 +30,12 @@ pub(super) const OPEN_TIMEOUT: Duration = Duration::from_millis(1500);
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for a page of messages to begin.
 pub(super) const PAGE_TIMEOUT: Duration = FETCH_WAIT.saturating_add(OPEN_TIMEOUT);
-/// Maximum length of a line or a report, in bytes. Fifteen members with the longest host names take 5 KiB.
-const MAX_REPLY_LEN: usize = 16 << 10;
+/// Maximum length of a line, in bytes.
+const MAX_LINE_LEN: usize = 16 << 10;
+/// Maximum length of a report or a status, in bytes. The most scattered slots take about a quarter of it.
+const MAX_REPLY_LEN: usize = 2 << 20;
+/// A request of a move is sent in arguments of this many bytes, which every server accepts.
+const ARGUMENT_LEN: usize = 256 << 10;
 /// Maximum length of a page of messages, in bytes. Its last message may have the largest size.
 const MAX_PAGE_LEN: usize = HIGHEST_MAX_VALUE_LEN + (2 << 20);
 /// Maximum size of the password file, in bytes.
@@ -158,6 +162,12 @@ impl Link {
         self.call(&[b"CLUSTER", b"MESSAGES", fetch], PAGE_TIMEOUT, MAX_PAGE_LEN).await
     }
 
+    /// Sends an encoded request of a move, and returns the encoded response.
+    pub(super) async fn import(&mut self, request: &[u8], limit: Duration) -> io::Result<Vec<u8>> {
+        let arguments = [&b"CLUSTER"[..], b"IMPORT"].into_iter().chain(request.chunks(ARGUMENT_LEN));
+        self.call(&Vec::from_iter(arguments), limit, MAX_REPLY_LEN).await
+    }
+
     /// Sends a request whose reply is a status or a string of at most `max_len` bytes, and returns that. It fails if the
     /// server is silent for the time `limit`.
     async fn call(&mut self, arguments: &[&[u8]], limit: Duration, max_len: usize) -> io::Result<Vec<u8>> {
@@ -191,7 +201,7 @@ impl Link {
 
     async fn read_line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        let len = (&mut self.stream).take(MAX_REPLY_LEN as u64).read_until(b'\n', &mut line).await?;
+        let len = (&mut self.stream).take(MAX_LINE_LEN as u64).read_until(b'\n', &mut line).await?;
         match line.strip_suffix(b"\r\n") {
             Some(text) => Ok(text.to_vec()),
             None if len == 0 => Err(io::Error::other("the server closed the connection")),

@@ -1,11 +1,11 @@
-//! Polls one other shard for its primary, its members and its state.
+//! Polls one other shard for its primary, its members and its slots.
 //!
 //! One member is polled at a time, until it fails, is silent or refuses because it is cut off. A follower is preferred:
 //! it names a new primary at once, whereas a primary that hangs must first time out.
 
 use super::link::{Connector, Link};
 use super::remote::Remote;
-use super::report::Report;
+use super::report::ShardReport;
 use skink_replication::types::address::Endpoint;
 use std::io;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const MAX_ERROR_LEN: usize = 400;
 /// The result of a poll.
 pub(super) enum PollOutcome {
     Unchanged,
-    Changed(Report),
+    Changed(ShardReport),
     /// Every known member has failed. The text names each and its error.
     Failed(String),
 }
@@ -78,7 +78,7 @@ impl<'a> Poller<'a> {
             self.link = Some(link);
             return Ok(PollOutcome::Unchanged);
         }
-        let report = Report::decode(&reply, &remote.shard, &self.server).map_err(io::Error::other)?;
+        let report = ShardReport::decode(&reply, &remote.shard, &self.server).map_err(io::Error::other)?;
         self.last_reply = Some(reply);
         match report.members.as_slice() {
             [primary, follower, ..] if primary.address == self.server => self.server = follower.address.clone(),

@@ -1,9 +1,8 @@
 //! What this server knows about another shard: its entry in the map, and the results of polling it.
 
-use super::report::{Member, Report};
+use super::report::{Member, ShardReport};
 use crate::config::Shard;
-use skink_engine::command::ShardState;
-use skink_engine::key::slot::SlotSet;
+use skink_engine::command::Ownership;
 use skink_replication::types::address::Endpoint;
 
 /// How polling goes.
@@ -22,42 +21,27 @@ pub(super) struct Remote {
     pub(super) shard: Shard,
     pub(super) contact: Contact,
     /// The last valid report. It stays in use while the shard is down.
-    report: Option<Report>,
-    /// Whether that report [supersedes](Report::supersedes) this cluster.
-    supersedes: bool,
+    pub(super) report: Option<ShardReport>,
 }
 
 impl Remote {
     /// Returns the state for an entry of a new map. What is known of a shard among the `previous` ones is kept.
     pub(super) fn new(shard: &Shard, previous: &[Remote]) -> Remote {
-        match previous.iter().find(|it| it.shard.name == shard.name && it.shard.slots == shard.slots) {
-            Some(known) if known.supersedes => {
-                Remote { shard: shard.clone(), contact: Contact::Awaited, ..known.clone() }
-            }
+        match previous.iter().find(|it| it.shard.name == shard.name) {
             Some(known) => Remote { shard: shard.clone(), ..known.clone() },
-            None => Remote { shard: shard.clone(), contact: Contact::Awaited, report: None, supersedes: false },
+            None => Remote { shard: shard.clone(), contact: Contact::Awaited, report: None },
         }
     }
 
-    /// Records a new report. `own` are this cluster's slots.
-    pub(super) fn record(&mut self, report: Report, own: &SlotSet) {
-        self.supersedes = report.supersedes(own);
-        (self.report, self.contact) = (Some(report), Contact::Established);
+    /// Returns its last known ownership.
+    pub(super) fn ownership(&self) -> Option<&Ownership> {
+        self.report.as_ref().map(|report| &*report.ownership)
     }
 
-    /// Returns whether it has taken over the slots that it shares with this cluster.
-    pub(super) fn supersedes(&self) -> bool {
-        self.supersedes
-    }
-
-    /// Stops assuming that it has taken over any of this cluster's slots, until its next report.
-    pub(super) fn forget_overlap(&mut self) {
-        self.supersedes = false;
-    }
-
-    /// Returns its last known state.
-    pub(super) fn state(&self) -> Option<ShardState> {
-        self.report.as_ref().map(|report| report.state)
+    /// Returns its ownership, if it serves now and may have taken over slots that `own` still has.
+    pub(super) fn rival_of(&self, own: &Ownership) -> Option<&Ownership> {
+        let is_later = |other: &&Ownership| !other.is_unconfirmed && other.is_shard() && other.steps >= own.steps;
+        self.ownership().filter(|_| self.contact == Contact::Established).filter(is_later)
     }
 
     /// Returns its last known members, the primary first. Until it has answered, those are the servers in the map,

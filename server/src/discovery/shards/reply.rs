@@ -5,17 +5,17 @@
 use super::report::Member;
 use crate::resp::Frame;
 use sha2::{Digest, Sha256};
-use skink_engine::key::slot::{SlotRange, SlotSet};
+use skink_engine::command::{Activity, EndedMove, Move, Ownership, Phase};
+use skink_engine::key::slot::SlotRange;
 use skink_replication::types::address::Endpoint;
 use std::fmt::Write;
 
 /// One shard as clients should see it.
 pub(super) struct Listing {
-    /// Its name and all its slots, from which the IDs derive.
-    identity: String,
+    name: String,
     /// The primary, and then the others. There is at least one.
     members: Vec<Member>,
-    /// The slots that clients should send to it. Only the answering cluster may have none.
+    /// The slots that clients should send to it.
     pub(super) ranges: Vec<SlotRange>,
     /// The number of the replica that answers, if it belongs to this shard.
     pub(super) myself: Option<u8>,
@@ -24,19 +24,22 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub(super) fn new(name: &str, slots: &SlotSet, members: Vec<Member>) -> Listing {
-        let identity = format!("{name} {slots}");
-        Listing { identity, members, ranges: Vec::new(), myself: None, is_unreachable: false }
+    pub(super) fn new(name: &str, members: Vec<Member>) -> Listing {
+        Listing { name: name.into(), members, ranges: Vec::new(), myself: None, is_unreachable: false }
     }
 
-    /// Returns a replica's ID of 40 hexadecimal digits, or for 0 the shard's. All servers agree on it.
-    pub(super) fn id(&self, replica: u8) -> String {
-        crate::util::hex(&Sha256::digest(format!("{} {replica}", self.identity))[..20])
+    fn id(&self, replica: u8) -> String {
+        node_id(&self.name, replica)
     }
 
     fn slot_count(&self) -> usize {
         self.ranges.iter().map(|range| usize::from(range.last.get() - range.first.get()) + 1).sum()
     }
+}
+
+/// Returns the ID of a shard's replica, or for 0 the shard's: 40 hexadecimal digits, on which all servers agree.
+pub(super) fn node_id(shard: &str, replica: u8) -> String {
+    crate::util::hex(&Sha256::digest(format!("{shard} {replica}"))[..20])
 }
 
 fn bounds(range: &SlotRange) -> [Frame; 2] {
@@ -82,7 +85,7 @@ pub(super) fn shards(listings: &[Listing]) -> Frame {
             ("id", Frame::bulk(listing.id(0))),
         ])
     };
-    Frame::Array(listings.iter().filter(|listing| !listing.ranges.is_empty()).map(shard).collect())
+    Frame::Array(listings.iter().map(shard).collect())
 }
 
 /// Returns the reply to `CLUSTER NODES`.
@@ -128,4 +131,34 @@ pub(super) fn info(listings: &[Listing], is_serving: bool) -> Frame {
         let _ = write!(text, "cluster_{name}:{count}\r\n");
     }
     Frame::Text(text.into())
+}
+
+/// Returns the reply to `CLUSTER GETSLOTMIGRATIONS`: the current move, and the last one from this shard.
+pub(super) fn migrations(name: &str, ownership: &Ownership) -> Frame {
+    let migration = |operation, Move { slots, peer, .. }: &Move, state, message: &str| {
+        let ranges = Vec::from_iter(slots.ranges().iter().map(|range| format!("{}-{}", range.first, range.last)));
+        let (source, target) = if operation == "EXPORT" { (name, peer.as_str()) } else { (peer.as_str(), name) };
+        fields([
+            ("operation", Frame::bulk(operation)),
+            ("slot_ranges", Frame::bulk(ranges.join(" "))),
+            ("source_shard", Frame::bulk(source.to_owned())),
+            ("target_shard", Frame::bulk(target.to_owned())),
+            ("state", Frame::bulk(state)),
+            ("message", Frame::bulk(message.to_owned())),
+        ])
+    };
+    let current = match &ownership.activity {
+        Activity::Export(moving, Phase::Copying) => Some(migration("EXPORT", moving, "copying", "")),
+        Activity::Export(moving, Phase::Frozen) => Some(migration("EXPORT", moving, "frozen", "")),
+        Activity::Export(moving, Phase::Released(_)) => Some(migration("EXPORT", moving, "released", "")),
+        Activity::Import(moving, _) => Some(migration("IMPORT", moving, "receiving", "")),
+        Activity::Idle | Activity::Purge => None,
+    };
+    let last = ownership.last_move.as_ref().map(|EndedMove { moved, failure }| match failure {
+        Some(reason) => migration("EXPORT", moved, "failed", reason),
+        // A tool starts its next move as soon as it sees the success of this one.
+        None if ownership.activity == Activity::Purge => migration("EXPORT", moved, "deleting", ""),
+        None => migration("EXPORT", moved, "success", ""),
+    });
+    Frame::Array(current.into_iter().chain(last).collect())
 }

@@ -1,9 +1,12 @@
 //! The JSON that the console polls. Tables are those of `SHOW`, so their fields are text.
 
 use crate::context::ServerContext;
+use crate::discovery::shards::Shards;
+use crate::discovery::shards::overview::Overview;
 use crate::observability::info;
 use crate::statement::ShowTopic;
 use serde_json::{Value, json};
+use skink_engine::command::{Activity, EndedMove};
 use skink_engine::key::Space;
 use skink_replication::repair_log::{INCIDENT_PERIOD, Repair};
 use skink_replication::runtime::Replica;
@@ -33,7 +36,32 @@ pub(super) fn status(server: &ServerContext) -> Value {
         "repairs": repairs(replica),
         "recovery": recovery,
         "segments": { "source": source, "percent": percent },
+        "sharding": server.shards.as_deref().filter(|shards| shards.name().is_some()).map(sharding),
     })
+}
+
+/// Describes all shards, starting with this server's.
+fn sharding(shards: &Shards) -> Value {
+    let describe = |Overview { name, slots, servers, ownership, progress, is_unreachable }: Overview| {
+        let ownership = ownership.as_deref();
+        let activity = ownership.map(|it| &it.activity).filter(|it| **it != Activity::Idle);
+        let failed_move = ownership.and_then(|it| it.last_move.as_ref()).and_then(|EndedMove { moved, failure }| {
+            Some(json!({ "slots": moved.slots, "to": moved.peer, "reason": failure.as_ref()? }))
+        });
+        json!({
+            "name": name,
+            "slots": slots,
+            "slot_count": slots.len(),
+            "servers": Vec::from_iter(servers.iter().map(ToString::to_string)),
+            "unreachable": is_unreachable || ownership.is_none(),
+            "restored": ownership.is_some_and(|it| it.is_unconfirmed),
+            "activity": activity.map(ToString::to_string),
+            "progress": progress,
+            "failed_move": failed_move,
+        })
+    };
+    let (all, problems) = (Value::from_iter(shards.overview().into_iter().map(describe)), shards.problems());
+    json!({ "shards": all, "unassigned": problems.unassigned, "step_error": problems.step, "map_error": problems.map })
 }
 
 pub(super) fn history(server: &ServerContext) -> Value {

@@ -47,9 +47,8 @@ impl TakeOutcome {
         match result {
             Ok(Reply::Bytes(_) | Reply::Array(_)) => TakeOutcome::Element,
             Ok(Reply::Null | Reply::NullArray) => TakeOutcome::Empty,
-            Ok(Reply::Failed(CommandError::WrongType(_) | CommandError::Inactive)) | Err(WriteError::Refused(_)) => {
-                TakeOutcome::Failed
-            }
+            Ok(Reply::Failed(CommandError::WrongType(_) | CommandError::NotServed(_) | CommandError::Unconfirmed))
+            | Err(WriteError::Refused(_)) => TakeOutcome::Failed,
             Ok(_) | Err(WriteError::Uncertain(_)) => TakeOutcome::Uncertain,
         }
     }

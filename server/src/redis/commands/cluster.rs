@@ -1,14 +1,16 @@
-//! `CLUSTER`: the subcommands with which Redis Cluster clients find the server for a key.
+//! `CLUSTER`: the subcommands with which Redis Cluster clients find the server for a key, and operators move slots.
 
 use super::{READ, execute};
-use crate::redis::arguments::ArgumentReader;
+use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::key_specs::NONE;
 use crate::redis::rules::{AFTER_ALL, LOCAL, REPORT, Rules};
 use crate::redis::table::Release::{self, V0_2, V0_5, V0_6};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Requested, Row};
-use crate::redis::{AdminRequest, RequestError, ServerQuery, invalid};
+use crate::redis::{AdminRequest, ConnectionRequest, RequestError, ServerQuery, invalid};
+use crate::resp::parse_integer;
+use bytes::Bytes;
 use skink_engine::command::{DatabaseCommand, Pattern, Range, RangeQuery};
-use skink_engine::key::slot::Slot;
+use skink_engine::key::slot::{Slot, SlotRange, SlotSet};
 
 /// A question about the shards and their servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,10 +27,32 @@ pub enum ClusterQuery {
     MyId,
     /// `MYSHARD`, with which shards poll each other.
     MyShard,
+    /// `GETSLOTMIGRATIONS`.
+    Migrations,
+}
+
+/// A request to change the slots of this server's shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SlotRequest {
+    /// `MIGRATESLOTS`: start to move slots to the shard that has this name, or a server with this node ID.
+    Move(SlotSet, Bytes),
+    /// `CANCELSLOTMIGRATIONS`.
+    Cancel,
+    /// `ADDSLOTS` or `ADDSLOTSRANGE`: take slots that no shard owns.
+    Assign(SlotSet),
+    /// `IMPORT`: answer another shard. These are the parts of its encoded request.
+    Import(Vec<Bytes>),
+}
+
+impl From<SlotRequest> for ConnectionRequest {
+    fn from(request: SlotRequest) -> ConnectionRequest {
+        AdminRequest::Slots(request).into()
+    }
 }
 
 const ANY_TIME: Flags = Flags::LOADING;
 const IN_SLOT: Flags = READ.and(Flags::NEEDS_CLUSTER);
+const CHANGE: Flags = Flags::ADMIN.and(Flags::NEEDS_CLUSTER);
 const LONG: Rules = REPORT.in_scripts();
 const SHORT: Rules = LOCAL.in_scripts();
 
@@ -71,6 +95,31 @@ const SUBCOMMANDS: &[CommandSpec] = &[
             Ok(AdminRequest::FetchMessages(reader.required()?).into())
         })
         .in_categories(&["admin", "slow", "dangerous"]),
+    row(V0_6, "cluster|migrateslots SLOTSRANGE start end [start end ...] NODE node-id", -7, CHANGE)
+        .runs(AFTER_ALL, "Starts to move slots from this shard to another.", migrate_slots)
+        .in_categories(&["admin", "slow", "dangerous"]),
+    row(V0_6, "cluster|getslotmigrations", 2, ANY_TIME.and(Flags::ADMIN).and(Flags::UNAUDITED))
+        .runs(REPORT, "Describes this shard's current and last move of slots.", |_| ask(ClusterQuery::Migrations))
+        .in_categories(&["admin", "slow", "dangerous"]),
+    row(V0_6, "cluster|cancelslotmigrations", 2, CHANGE)
+        .runs(AFTER_ALL, "Aborts the move of slots from this shard.", |_| Ok(SlotRequest::Cancel.into()))
+        .in_categories(&["admin", "slow", "dangerous"]),
+    row(V0_6, "cluster|addslots slot [slot ...]", -3, CHANGE)
+        .runs(AFTER_ALL, "Gives this shard slots that no shard owns.", |reader| {
+            let slots = reader.all().into_iter().map(|number| slot(&number));
+            Ok(SlotRequest::Assign(slots.collect::<Result<_, _>>()?).into())
+        })
+        .in_categories(&["admin", "slow", "dangerous"]),
+    row(V0_6, "cluster|addslotsrange start end [start end ...]", -4, CHANGE)
+        .runs(AFTER_ALL, "Gives this shard ranges of slots that no shard owns.", |reader| {
+            Ok(SlotRequest::Assign(slot_ranges(&reader.all())?).into())
+        })
+        .in_categories(&["admin", "slow", "dangerous"]),
+    row(V0_6, "cluster|import request [request ...]", -3, CHANGE.and(Flags::UNAUDITED))
+        .runs(AFTER_ALL, "Takes the steps and keys of a move from another shard.", |reader| {
+            Ok(SlotRequest::Import(reader.all()).into())
+        })
+        .in_categories(&["admin", "slow", "dangerous"]),
     row(V0_5, "cluster|help", 2, ANY_TIME).help(),
 ];
 
@@ -80,6 +129,45 @@ fn ask(query: ClusterQuery) -> Requested {
 
 fn keyslot(mut reader: ArgumentReader) -> Requested {
     Ok(ServerQuery::KeySlot(Slot::of(&reader.required()?)).into())
+}
+
+fn slot(number: &[u8]) -> Result<Slot, RequestError> {
+    let slot = parse_integer(number).and_then(|number| Slot::new(number.try_into().ok()?));
+    slot.ok_or(invalid("Invalid or out of range slot"))
+}
+
+/// Parses the first and the last slot of each of some ranges.
+fn slot_ranges(bounds: &[Bytes]) -> Result<SlotSet, RequestError> {
+    let (pairs @ [_, ..], []) = bounds.as_chunks::<2>() else { return Err(RequestError::Syntax) };
+    let mut slots = Vec::new();
+    for [first, last] in pairs {
+        let range = SlotRange { first: slot(first)?, last: slot(last)? };
+        if range.first > range.last {
+            return Err(invalid("start slot number is greater than end slot number"));
+        }
+        slots.extend(range.iter());
+        if slots.len() > Slot::COUNT.into() {
+            break;
+        }
+    }
+    Some(SlotSet::from_iter(slots.iter().copied()))
+        .filter(|set| set.len() == slots.len())
+        .ok_or(invalid("Slot specified multiple times"))
+}
+
+fn migrate_slots(reader: ArgumentReader) -> Requested {
+    let arguments = reader.all();
+    // valkey-cli 9.1 sends a NUL after this keyword.
+    let begins_ranges = |argument: &[u8]| is_keyword(argument.strip_suffix(b"\0").unwrap_or(argument), "SLOTSRANGE");
+    match &arguments[..] {
+        _ if arguments.iter().filter(|argument| begins_ranges(argument)).count() > 1 => {
+            Err(invalid("a shard takes part in one move at a time; send one SLOTSRANGE and one NODE"))
+        }
+        [first, bounds @ .., node, target] if begins_ranges(first) && is_keyword(node, "NODE") => {
+            Ok(SlotRequest::Move(slot_ranges(bounds)?, target.clone()).into())
+        }
+        _ => Err(RequestError::Syntax),
+    }
 }
 
 fn keys_in_slot(number: i64, limit: u32, error: &'static str) -> Result<RangeQuery, RequestError> {

@@ -1,12 +1,11 @@
-//! Commands that change the cluster: `REPLICA`, `UPGRADE` and `SHARD`. All are Skink extensions.
+//! Commands that change the cluster: `REPLICA` and `UPGRADE`. Both are Skink extensions.
 
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::error::invalid;
 use crate::redis::rules::AFTER_ALL;
-use crate::redis::table::Release::{self, V0_2, V0_4, V0_5};
+use crate::redis::table::Release::{self, V0_2, V0_4};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row};
 use crate::redis::{AdminRequest, RequestError};
-use skink_engine::command::SplitStep;
 use skink_replication::paxos::{MAX_ADDRESS_LEN, MembershipChange, ReplicaId};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING);
@@ -18,7 +17,6 @@ const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> R
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(V0_2, "replica", -2, ADMIN).container("The members of the cluster.", REPLICA_SUBCOMMANDS),
     row(V0_4, "upgrade", -2, ADMIN).container("The cluster version.", UPGRADE_SUBCOMMANDS),
-    row(V0_5, "shard", -2, ADMIN).container("The steps of a split.", SHARD_SUBCOMMANDS),
 ];
 
 const REPLICA_SUBCOMMANDS: &[CommandSpec] = &[
@@ -32,24 +30,6 @@ const UPGRADE_SUBCOMMANDS: &[CommandSpec] = &[
         .runs(AFTER_ALL, "Raises the cluster version, for good.", |_| Ok(AdminRequest::FinalizeUpgrade.into())),
     row(V0_4, "upgrade|help", 2, Flags::LOADING).help(),
 ];
-
-const SHARD_SUBCOMMANDS: &[CommandSpec] = &[
-    row(V0_5, "shard|retire id", 3, ADMIN)
-        .runs(AFTER_ALL, "Stops serving data, for a split.", |reader| split_step(reader, SplitStep::Retire)),
-    row(V0_5, "shard|cancel id", 3, ADMIN)
-        .runs(AFTER_ALL, "Makes a retired cluster serve again.", |reader| split_step(reader, SplitStep::Cancel)),
-    row(V0_5, "shard|replace id", 3, ADMIN)
-        .runs(AFTER_ALL, "Makes a retirement permanent.", |reader| split_step(reader, SplitStep::Replace)),
-    row(V0_5, "shard|activate id", 3, ADMIN)
-        .runs(AFTER_ALL, "Makes a new shard of a split serve.", |reader| split_step(reader, SplitStep::Activate)),
-    row(V0_5, "shard|help", 2, Flags::LOADING).help(),
-];
-
-fn split_step(mut reader: ArgumentReader, step: SplitStep) -> Requested {
-    let split = std::str::from_utf8(&reader.required()?).ok().and_then(|text| text.parse().ok());
-    let split = split.ok_or(invalid("the id of a split must be a hexadecimal number of at most 16 digits"))?;
-    Ok(AdminRequest::ChangeShard(step, split).into())
-}
 
 fn add(mut reader: ArgumentReader) -> Requested {
     let replica = number(&mut reader)?;

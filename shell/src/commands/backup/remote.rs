@@ -1,25 +1,24 @@
 //! The client's side of the `BACKUP` command.
 
 use super::BackupError;
-use crate::client::shards::Coverage;
 use crate::client::{Access, Client, Reply, Timeouts};
-use crate::terminal::report;
 use skink_engine::backup::repository::{BLOCK_LEN, Source};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::key::SegmentId;
 use std::ops::Range;
 
+/// Connects with short timeouts, because the kernel accepts connections for a server that hangs.
+pub(super) fn connect((address, access): &(String, Access)) -> Result<Client, BackupError> {
+    let login = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
+    Client::connect_as(access, address, login).map_err(BackupError::Connect)
+}
+
 /// A checkpoint that a server keeps pinned for this connection.
 pub(super) struct Remote(Client);
 
 impl Remote {
-    /// Connects, and has the server take and pin a checkpoint. Warns if there are other shards.
-    pub(super) fn begin(address: &str, access: &Access) -> Result<(Remote, Manifest), BackupError> {
-        // The kernel accepts connections for a server that hangs, so limit the login like the connection itself.
-        let login = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
-        let mut client = Client::connect_as(access, address, login).map_err(BackupError::Connect)?;
-        let coverage = Coverage::ask(&mut client).map_err(BackupError::Connect)?;
-        coverage.warning("the backup", address).inspect(|warning| report::warn(warning));
+    /// Has the server take and pin a checkpoint.
+    pub(super) fn begin(mut client: Client) -> Result<(Remote, Manifest), BackupError> {
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(|error| BackupError::Unexpected(error.to_string()))?;

@@ -7,13 +7,14 @@
 //!  -> stop the load -> read every key on every replica, linearizable and stale -> SIGTERM -> verify
 //! ```
 //!
-//! With shards, each has three replicas and its own clients. The follower is killed in the last shard, and the other
-//! faults hit the first.
+//! With shards, each has three replicas and its own clients. The first shard starts with all slots, and the others get
+//! theirs under load, before the faults. The follower is killed in the last shard, and the other faults hit the first.
 
 mod corruption;
 mod keep;
 mod load;
 mod members;
+mod moves;
 mod pace;
 mod round;
 mod screen;
@@ -66,15 +67,16 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
         })?;
     }
     step("start cluster", &format!("all {all} replicas serving after {}", ms(started.elapsed())));
-    for members in clusters.iter().filter(|_| count > 1) {
-        step(
-            &format!("shard {}", members.shard),
-            &format!("slots {}, {}", members.slots, members.addresses().join(",")),
-        );
+    if count > 1 {
+        moves::assign_all(&clusters[0])?;
+        for (index, members) in clusters.iter().enumerate() {
+            let slots = if index == 0 { "all slots" } else { "no slots" };
+            step(&format!("shard {}", members.shard), &format!("{slots}, {}", members.addresses().join(",")));
+        }
     }
     step("web consoles", &Vec::from_iter(clusters.iter().flat_map(Members::consoles)).join(" "));
     let loads = Vec::from_iter(clusters.iter().map(Load::new));
-    let Outcome { mut ledgers, rounds: [leader, follower], repair, writes } =
+    let Outcome { mut ledgers, moves, rounds: [leader, follower], repair, writes } =
         load_with_faults(arguments, &mut clusters, &loads, signal)?;
     for ((members, load), ledgers) in clusters.iter().zip(&loads).zip(ledgers.chunks_mut(CLIENTS as usize)) {
         check_all(members, ledgers, signal)?;
@@ -91,14 +93,15 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
     let pause = |round: Round| format!("writes paused for {}", ms(round.write_pause));
     let restart =
         |round: Round| format!("answered after {}, caught up after {}", ms(round.first_reply), ms(round.caught_up));
-    let findings = [
-        ("load", writes),
+    let mut findings = vec![("load", writes)];
+    findings.extend(moves.map(|took| ("slots moved", format!("in {} under load, and no write was lost", ms(took)))));
+    findings.extend([
         ("leader killed", pause(leader)),
         ("  and restarted", restart(leader)),
         ("follower killed", pause(follower)),
         ("  and restarted", restart(follower)),
         ("segment corrupted", format!("repaired after {}, with no wrong answer", ms(repair))),
-    ];
+    ]);
     let place = if count > 1 { " of exactly one shard" } else { "" };
     summary(&findings, &format!("Every acknowledged write is present on every replica{place}."));
     if arguments.keep { keep::keep(&mut clusters, signal) } else { Ok(()) }
@@ -108,6 +111,8 @@ pub fn play(arguments: &DemoArguments, folder: &Path, signal: &AtomicUsize) -> R
 struct Outcome {
     /// Each client's ledger, shard by shard.
     ledgers: Vec<Ledger>,
+    /// The time that moving the slots took, if there are shards.
+    moves: Option<Duration>,
     /// The rounds that killed the leader and a follower.
     rounds: [Round; 2],
     /// The time from the corruption of a segment until its repair was durable.
@@ -124,15 +129,15 @@ fn load_with_faults(
     signal: &AtomicUsize,
 ) -> Result<Outcome, DemoError> {
     let screen = Screen::new();
-    let (ledgers, (rounds, repair)) = std::thread::scope(|scope| {
+    let (ledgers, (moves, rounds, repair)) = std::thread::scope(|scope| {
         // Stops the threads on every exit from this scope.
         let _end = Vec::from_iter(loads.iter().map(Load::end_on_drop));
         let mut clients = Vec::new();
-        for (members, first) in clusters.iter().zip(loads.iter().cycle().skip(1)) {
+        for members in &*clusters {
             let is_own = |key: &u32| members.slots.contains(Slot::of(key_name(*key).as_bytes()));
             for client in 0..CLIENTS {
                 let ledger = Ledger::new(client_keys(client, CLIENTS, arguments.keys).filter(is_own));
-                clients.push(scope.spawn(move || first.write(loads, client as usize % MEMBERS, ledger)));
+                clients.push(scope.spawn(move || loads[0].write(loads, client as usize % MEMBERS, ledger)));
             }
         }
         scope.spawn(|| watch::watch(loads, &screen));
@@ -142,11 +147,18 @@ fn load_with_faults(
             until(seconds, signal, &is_failed)?;
             round::play(victim, &mut clusters[shard], &loads[shard], &screen, signal, &is_failed)
         };
-        let rounds = play(Victim::Leader, clusters, 0).and_then(|leader| {
+        let moves = (clusters.len() > 1).then(|| {
+            until(seconds, signal, &is_failed)?;
+            moves::play(clusters, &screen, signal)
+        });
+        let rounds = moves.transpose().and_then(|moves| {
+            // The time before a shard had slots is no pause.
+            loads[1..].iter().for_each(|load| _ = load.pace.pauses());
+            let leader = play(Victim::Leader, clusters, 0)?;
             let follower = play(Victim::Follower, clusters, loads.len() - 1)?;
             until(seconds / 2, signal, &is_failed)?;
             let repair = corruption::play(&clusters[0], &loads[0], &screen, signal, &is_failed)?;
-            Ok(([leader, follower], repair))
+            Ok((moves, [leader, follower], repair))
         });
         loads.iter().for_each(if rounds.is_ok() { Load::finish } else { Load::abort });
         let ledgers: Result<Vec<Ledger>, DemoError> =
@@ -165,9 +177,9 @@ fn load_with_faults(
     let retried = total(|load| load.pace.retried.load(Ordering::Relaxed));
     step("", &format!("{} writes were retried on another replica", thousands(retried)));
     if let redirected @ 1.. = total(|load| load.pace.redirected.load(Ordering::Relaxed)) {
-        step("", &format!("{redirected} clients began at the wrong shard, and followed MOVED"));
+        step("", &format!("{redirected} writes followed MOVED"));
     }
-    Ok(Outcome { ledgers, rounds, repair, writes })
+    Ok(Outcome { ledgers, moves, rounds, repair, writes })
 }
 
 /// Reads every key on every replica: first linearizably, then from local state once all replicas have caught up.

@@ -3,6 +3,7 @@
 use super::server::ServerError;
 use crate::client::ClientError;
 use crate::client::show::ShowError;
+use crate::commands::slots::SlotsError;
 use skink_engine::error::Fault;
 use std::io;
 use thiserror::Error;
@@ -31,6 +32,9 @@ pub enum DemoError {
     /// A running replica did not report the cluster's status.
     #[error("a replica did not report the cluster status")]
     Replicas(#[from] ShowError),
+    /// Slots were not assigned or moved.
+    #[error("cannot give the shards their slots")]
+    Slots(#[from] SlotsError),
     /// The server sent an unexpected reply.
     #[error("the server answered {request} with {reply}")]
     Unexpected {

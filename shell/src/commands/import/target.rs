@@ -1,19 +1,21 @@
 //! The cluster or shard that an import writes to.
 //!
-//! Reads move to the next server after a failure; writes are never resent.
+//! Reads move to the next server after a failure; writes are resent only after `MOVED`.
 
 use super::keyspace::Keyspace;
 use super::libraries::{self, Libraries};
-use super::routed::{Routed, confirm};
+use super::redirect::Redirecting;
+use super::routed::Routed;
 use super::writes::Writes;
 use crate::client::info::Info;
-use crate::client::shards::{self, Coverage, ListError, Shard};
+use crate::client::shards::{self, Coverage, ListError};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::config::cli::Existing;
 use crate::dump::{Place, Record, Request};
 use crate::terminal::report;
-use skink_engine::command::{DEFAULT_MAX_VALUE_LEN, ShardState};
+use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use skink_engine::key::Space;
+use std::collections::BTreeMap;
 use std::time::Instant;
 use thiserror::Error;
 
@@ -71,6 +73,8 @@ pub enum TargetError {
 pub struct Target {
     connector: Connector,
     client: Client,
+    /// The connections to the servers that `client` has redirected to.
+    others: BTreeMap<String, Client>,
     is_shard: bool,
     max_value_len: usize,
     has_field_expiry: bool,
@@ -99,7 +103,7 @@ impl Target {
         Routed::open(&listed, |shard| {
             let unavailable = |reason| TargetError::Shard { slots: shard.ranges(), reason };
             let connector = connector.named_by(client.address(), &shard.servers);
-            let client = connect_to_shard(&connector, shard).map_err(unavailable)?;
+            let client = connect_to_shard(&connector).map_err(unavailable)?;
             Target::new(connector, client, true)
         })
     }
@@ -125,7 +129,17 @@ impl Target {
         // A server that knows the command complains about its arguments instead.
         let has_field_expiry =
             !connector.read(&mut client, &[b"HPEXPIRETIME"])?.to_string().contains("unknown command");
-        Ok(Target { connector, client, is_shard, max_value_len, has_field_expiry, clock, timeouts, sent })
+        Ok(Target {
+            connector,
+            client,
+            others: BTreeMap::new(),
+            is_shard,
+            max_value_len,
+            has_field_expiry,
+            clock,
+            timeouts,
+            sent,
+        })
     }
 
     /// Changes the timeouts, also for a connection to the next server.
@@ -188,8 +202,10 @@ impl Target {
         if batch.is_empty() || !self.is_shard && !self.any_exists(&batch)? {
             return Ok(());
         }
-        let requests = || batch.iter().map(|(_, record)| vec![b"EXISTS".as_slice(), &record.key]);
-        let replies = self.connector.read_with(&mut self.client, |client| client.pipeline(requests()))?;
+        let requests = Vec::from_iter(batch.iter().map(|(_, record)| vec![b"EXISTS".as_slice(), &record.key]));
+        let replies = self.connector.read_with(&mut self.client, |client| {
+            Redirecting { client, connector: &self.connector, others: &mut BTreeMap::new() }.pipeline(&requests)
+        })?;
         batch.into_iter().zip(replies).try_for_each(|((place, record), reply)| match reply {
             Reply::Integer(0) => Ok(()),
             Reply::Integer(_) => Err(TargetError::Exists { place, key: record.key }),
@@ -209,8 +225,9 @@ impl Target {
     /// Writes the batch durably.
     pub fn write(&mut self, batch: &Batch, writes: &mut Writes) -> Result<(), TargetError> {
         let (now_ms, before) = (self.now_ms(), writes.totals.commands);
-        let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut self.client, *place, record, now_ms));
-        let result = added.and_then(|()| writes.flush(&mut self.client));
+        let mut client = Redirecting { client: &mut self.client, connector: &self.connector, others: &mut self.others };
+        let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut client, *place, record, now_ms));
+        let result = added.and_then(|()| writes.flush(&mut client));
         self.sent.writes += writes.totals.commands - before;
         result
     }
@@ -239,19 +256,14 @@ impl Target {
     }
 }
 
-/// Connects to a server that confirms the shard's slots. The error is the last server's.
-fn connect_to_shard(connector: &Connector, shard: &Shard) -> Result<Client, String> {
-    let mut result = Err("no server is known".to_string());
+/// Connects to a server of a shard that is serving. The error is the last server's.
+fn connect_to_shard(connector: &Connector) -> Result<Client, String> {
+    let mut result = Err("no shard owns them".to_string());
     let impatient = Timeouts { silence: Timeouts::default().connect, ..Timeouts::default() };
     for (address, access) in connector.servers() {
         result = result.or_else(|_| {
             let mut client = Client::connect_as(access, address, impatient).map_err(|error| error.to_string())?;
-            let state = Info::ask(&mut client).map(|info| info.shard_state()).unwrap_or_default();
-            if state != ShardState::Active {
-                return Err(format!("it is {} in a split", state.name()));
-            }
-            let own = confirm(&mut client, &shard.slots).map_err(|error| format!("at {address}, {error}"))?;
-            own.ok_or_else(|| format!("{address} has other slots; check the shard map"))?;
+            shards::list(&mut client).map_err(|error| format!("at {address}, {error}"))?;
             client.set_timeouts(Timeouts::default()).map_err(|error| error.to_string())?;
             Ok(client)
         });

@@ -1,4 +1,4 @@
-//! The writes of an import. They are pipelined, and never resent.
+//! The writes of an import. They are pipelined, and resent only after `MOVED`.
 //!
 //! A collection is built under a staging key, and renamed once it is complete. If one command builds it, all of that is
 //! one transaction. Otherwise the rename waits until every earlier write is known to have succeeded.
@@ -10,8 +10,9 @@
 //! that has expired, was deleted, or was written by another import, including late by one whose server failed.
 
 use super::keyspace::groups;
+use super::redirect::Redirecting;
 use super::target::{TargetError, refused};
-use crate::client::{Client, Reply};
+use crate::client::Reply;
 use crate::config::cli::Existing;
 use crate::dump::{CHUNK_WEIGHT, Part, Place, Rebuild, Record, Request, Value, owned, weight};
 use skink_engine::command::MAX_KEY_LEN;
@@ -79,7 +80,13 @@ impl Writes {
     }
 
     /// Adds the writes of a record that a reader has checked. `now_ms` is the server's time.
-    pub fn add(&mut self, client: &mut Client, place: Place, record: &Record, now_ms: u64) -> Result<(), TargetError> {
+    pub fn add(
+        &mut self,
+        client: &mut Redirecting<'_>,
+        place: Place,
+        record: &Record,
+        now_ms: u64,
+    ) -> Result<(), TargetError> {
         match &record.value {
             // Writing it would delete an existing key, or have no effect.
             value if value.is_first() && value.is_last() && record.has_expired(now_ms) => self.totals.expired += 1,
@@ -106,14 +113,14 @@ impl Writes {
 
     fn add_part(
         &mut self,
-        client: &mut Client,
+        client: &mut Redirecting<'_>,
         place: Place,
         record: &Record,
         part: &Part,
         now_ms: u64,
     ) -> Result<(), TargetError> {
         let collection = (record.database.unwrap_or_default(), record.key.clone());
-        let staging = staging_key(&record.key, client.is_cluster());
+        let staging = staging_key(&record.key, client.client.is_cluster());
         let start = || {
             let owner = now_ms + STAGING_MS + RandomState::new().hash_one(place) % STAGING_MS;
             Staged { rebuild: Rebuild::default(), owner, has_placeholder: false }
@@ -177,11 +184,13 @@ impl Writes {
     }
 
     /// Sends the requests, and waits until they are durable.
-    pub fn flush(&mut self, client: &mut Client) -> Result<(), TargetError> {
+    pub fn flush(&mut self, client: &mut Redirecting<'_>) -> Result<(), TargetError> {
         let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"WATCH" | b"PEXPIRETIME");
         self.totals.commands += self.queue.iter().filter(|(request, ..)| is_write(&request[0])).count() as u64;
         let requests = self.queue.iter().map(|(request, ..)| request.iter().map(Vec::as_slice).collect());
-        for (reply, (_, meaning, place)) in client.pipeline(requests)?.into_iter().zip(self.queue.drain(..)) {
+        for (reply, (_, meaning, place)) in
+            client.pipeline(&Vec::from_iter(requests))?.into_iter().zip(self.queue.drain(..))
+        {
             let replies = reply.items().unwrap_or(std::slice::from_ref(&reply));
             match (meaning, replies) {
                 (Meaning::Owner(owner), [Reply::Integer(at_ms), ..]) if at_ms.unsigned_abs() != owner => {

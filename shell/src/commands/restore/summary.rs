@@ -4,7 +4,6 @@ use super::{point, salvage};
 use crate::commands::verify::{bytes, shard_lines};
 use crate::config::cli::RestoreArguments;
 use crate::process::ownership;
-use skink_engine::command::ShardState;
 use skink_replication::node::MAX_LEAD_MS;
 use skink_replication::restore::{ClockResetReport, REVISION_STEP, ReplayReport, Report};
 use std::fmt::Write as _;
@@ -29,15 +28,9 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         0 => "unchanged: the source is the output of a restore, and this is an identical copy".to_string(),
         steps => format!("advanced by {steps} step(s) of {REVISION_STEP} instances"),
     };
-    lines.extend(shard_lines(restored.slots, restored.shard_state));
-    match restored.split {
-        Some(split) => lines.extend([
-            ("keys", format!("{} kept, {} dropped", restored.keys, split.dropped_keys)),
-            ("open deliveries", format!("{} kept, {} dropped", split.kept_deliveries, split.dropped_deliveries)),
-        ]),
-        None => lines.push(("keys", restored.keys.to_string())),
-    }
+    lines.extend(shard_lines(&restored.ownership));
     lines.extend([
+        ("keys", restored.keys.to_string()),
         ("segment files", format!("{} ({})", restored.segment_files, bytes(restored.bytes))),
         ("revisions", revisions),
         ("continues after instance", restored.instance.to_string()),
@@ -62,8 +55,9 @@ pub(super) fn text(arguments: &RestoreArguments, source: &Path, report: &Report,
         let _ = writeln!(text, "  {name:<30} {value}");
     }
     text += &salvage::advice(&restored.salvage);
-    if let ShardState::Pending(_) = restored.shard_state {
-        text += "Start it with --shard and --shard-map. It refuses data requests until `skink split finish`.\n";
+    if restored.ownership.is_shard() {
+        text += "Start it with --shard and --shard-map. It first asks all other shards which slots have moved since the \
+                 backup,\nand serves only the rest.\n";
     }
     if arguments.accept_data_loss || report.replay.is_some() || report.point.is_some() || report.clock_reset.is_some() {
         let _ = writeln!(
@@ -141,13 +135,6 @@ pub(super) fn warnings(arguments: &RestoreArguments, report: &Report, now_ms: u6
              server has copied every segment",
             fault.without_advice()
         ));
-    }
-    if let ShardState::Retired(_) | ShardState::Replaced(_) = report.restored.shard_state {
-        warnings.push(
-            "the source was retired for a split, so the result refuses data requests; to create a part of the split, \
-             restore again with --shard and --shard-map"
-                .into(),
-        );
     }
     if report.skips_later_writes {
         warnings.push(format!(

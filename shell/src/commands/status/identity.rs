@@ -1,7 +1,6 @@
 //! Finds out which replica and version is behind each client address. Replicas do not know this about each other.
 
 use crate::client::info::Info;
-use crate::client::shards::ShardName;
 use crate::client::{Access, Client, Connector, Reply, Timeouts};
 use crate::terminal::sanitize::sanitize;
 use std::collections::BTreeMap;
@@ -16,7 +15,7 @@ pub(super) struct Identity {
     pub(super) replica: u64,
     pub(super) version: String,
     /// Each shard numbers its own replicas.
-    pub(super) shard: Option<ShardName>,
+    pub(super) shard: Option<String>,
     /// The member list in the server's settings, by replica number. Empty if the user may not read it.
     pub(super) peer_addresses: BTreeMap<u64, String>,
 }
@@ -46,7 +45,7 @@ fn ask(address: &str, access: &Access, timeouts: Timeouts) -> Result<Identity, S
     Ok(Identity {
         replica,
         version,
-        shard: info.shard(),
+        shard: info.field("shard_name"),
         peer_addresses: members.split(',').filter_map(member).collect(),
     })
 }

@@ -3,16 +3,19 @@
 use super::Snapshot;
 use super::identity::{Identity, Server};
 use super::shards::Polled;
+use super::slots::SlotStatus;
 use crate::client::recovery::Recovery;
 use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::terminal::numbers::json_integer;
 use serde_json::{Value, json};
+use skink_engine::key::slot::SlotSet;
 
 /// Formats the status as one line. `shards` is empty unless the given servers belong to one, and then includes `own`.
-pub(super) fn line(own: &Polled, shards: &[&Polled]) -> String {
+pub(super) fn line(own: &Polled, shards: &[&Polled], unassigned: &SlotSet) -> String {
     let mut document = cluster(own);
     if !shards.is_empty() {
-        document["healthy"] = shards.iter().all(|shard| shard.is_healthy()).into();
+        document["healthy"] = (shards.iter().all(|shard| shard.is_healthy()) && unassigned.is_empty()).into();
+        document["slots_unassigned"] = json!(unassigned);
         document["shards"] = shards.iter().map(|polled| shard(polled)).collect();
     }
     format!("{document}\n")
@@ -21,9 +24,9 @@ pub(super) fn line(own: &Polled, shards: &[&Polled]) -> String {
 fn shard(polled: &Polled) -> Value {
     let snapshot = polled.snapshot.as_ref().ok();
     let mut document = cluster(polled);
-    document["name"] = json!(Some(&polled.name).filter(|name| !name.is_empty()));
-    document["slots"] = json!(Some(&polled.slots).filter(|slots| !slots.is_empty()));
-    document["shard_state"] = json!(snapshot.map(|snapshot| snapshot.shard_state.name()));
+    document["name"] = json!(polled.name);
+    document["slots"] = json!(polled.slots);
+    SlotStatus::add_json(polled.slot_status(), &mut document);
     document["keys"] = json!(snapshot.map(|snapshot| json_integer(snapshot.keys)));
     document
 }
@@ -32,7 +35,7 @@ fn cluster(Polled { snapshot, servers, .. }: &Polled) -> Value {
     let (snapshot, error) = (snapshot.as_ref().ok(), snapshot.as_ref().err());
     let replicas =
         snapshot.iter().flat_map(|snapshot| snapshot.replicas.iter().map(|row| replica(row, snapshot, servers)));
-    let mut document = json!({
+    json!({
         "healthy": snapshot.is_some_and(Snapshot::is_healthy),
         "safe_to_stop": snapshot.is_some_and(|snapshot| snapshot.stop_safety.is_ok()),
         "unsafe_to_stop_reason": snapshot.map_or(error, |snapshot| snapshot.stop_safety.as_ref().err()),
@@ -44,19 +47,13 @@ fn cluster(Polled { snapshot, servers, .. }: &Polled) -> Value {
         "alarms": snapshot.iter().flat_map(|snapshot| &snapshot.alarms).map(alarm).collect::<Value>(),
         "restorable": snapshot.iter().flat_map(|snapshot| &snapshot.restorable).map(range).collect::<Value>(),
         "servers": servers.iter().map(server).collect::<Value>(),
-    });
-    if let Some(state) = snapshot.map(|snapshot| snapshot.shard_state)
-        && let Some(split) = state.split()
-    {
-        document["shard_state"] = state.name().into();
-        document["shard_split"] = split.to_string().into();
-    }
-    document
+    })
 }
 
 fn replica(row: &ReplicaRow, snapshot: &Snapshot, servers: &[Server]) -> Value {
     let identified = || servers.iter().filter_map(|server| Some((&server.address, server.identity.as_ref().ok()?)));
-    let identified = || identified().filter(|(_, identity)| identity.shard == snapshot.shard);
+    let shard = snapshot.shard.as_ref().map(|shard| &shard.name);
+    let identified = || identified().filter(|(_, identity)| identity.shard.as_ref() == shard);
     let (address, identity) = identified().find(|(_, identity)| identity.replica == row.replica).unzip();
     let recovery = snapshot.recoveries.iter().find(|(recovering, _)| Some(recovering) == address);
     json!({
@@ -118,13 +115,12 @@ mod tests {
             cluster_version: Some(9),
             is_upgrade_pending: false,
             shard: None,
-            shard_state: Default::default(),
             keys: 0,
             recoveries: vec![("b:1".into(), recovery(&[("state", "catching up"), ("left_batches", "3")]).unwrap())],
         };
         let identity = Ok(Identity { replica: 2, version: "9".into(), shard: None, peer_addresses: [].into() });
         let servers = vec![Server { address: "b:1".into(), identity }];
-        let text = line(&Polled { servers, ..Polled::of(Ok(snapshot)) }, &[]);
+        let text = line(&Polled { servers, ..Polled::of(Ok(snapshot)) }, &[], &Default::default());
         let status: Value = serde_json::from_str(&text).unwrap();
         let (first, second) = (&status["replicas"][0], &status["replicas"][1]);
         assert_eq!([&first["decided"], &second["decided"]], [&json!((1_u64 << 53) - 1), &json!("9007199254740992")]);

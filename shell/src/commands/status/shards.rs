@@ -1,16 +1,17 @@
 //! The status of the other shards, when the given servers belong to one.
 
 use super::identity::{self, Server};
+use super::slots::SlotStatus;
 use super::{Servers, Snapshot, TIMEOUTS};
 use crate::client::Connector;
-use crate::client::info::Info;
-use crate::client::shards::{self, Shard, ShardName};
+use crate::client::deployment::ShardLink;
+use skink_engine::key::slot::SlotSet;
 
 /// One shard's status.
 pub(super) struct Polled {
-    /// Its name and its slots, as ranges. Each is empty if it is unknown.
+    /// Its name and its last known slots. Both are empty unless it is a shard.
     pub(super) name: String,
-    pub(super) slots: String,
+    pub(super) slots: SlotSet,
     /// The addresses at which it was looked for.
     pub(super) addresses: Vec<String>,
     /// What it reports, or why it reports nothing.
@@ -22,7 +23,7 @@ pub(super) struct Polled {
 impl Polled {
     /// Returns a status that is not yet attributed to a shard or to servers.
     pub(super) fn of(snapshot: Result<Snapshot, String>) -> Polled {
-        Polled { name: String::new(), slots: String::new(), addresses: Vec::new(), snapshot, servers: Vec::new() }
+        Polled { name: String::new(), slots: SlotSet::default(), addresses: Vec::new(), snapshot, servers: Vec::new() }
     }
 
     /// Adds the servers, and with `identifies` asks each who it is.
@@ -32,72 +33,55 @@ impl Polled {
         Polled { addresses, servers, ..self }
     }
 
+    pub(super) fn slot_status(&self) -> Option<&SlotStatus> {
+        self.snapshot.as_ref().ok()?.shard.as_ref()
+    }
+
     pub(super) fn is_healthy(&self) -> bool {
         self.snapshot.as_ref().is_ok_and(Snapshot::is_healthy)
     }
 }
 
-/// The shards that the given servers have listed last. They stay known while those servers are down.
-pub(super) struct OtherShards {
-    /// The shard of the given servers.
-    pub(super) own: ShardName,
-    /// The others, or why there has been no list.
-    listed: Result<Vec<Listed>, String>,
+/// Returns the slots that have no owner. What a shard says about itself is newer than what the first one knows of it.
+pub(super) fn unassigned(shards: &[&Polled]) -> SlotSet {
+    let reported = || shards.iter().filter_map(|shard| shard.slot_status());
+    let unassigned = reported().next().map(|first| first.unassigned.clone()).unwrap_or_default();
+    reported().fold(unassigned, |rest, shard| rest.without(&shard.slots))
 }
 
-struct Listed {
-    shard: Shard,
-    connector: Connector,
-    /// Known only if the shard is unreachable. Otherwise it tells its name itself.
-    name: String,
+/// The shards that the given servers have listed last. They stay known while those servers are down.
+pub(super) struct OtherShards {
+    /// The name and the slots of the given servers' shard.
+    pub(super) own: (String, SlotSet),
+    listed: Vec<ShardLink>,
 }
 
 impl OtherShards {
-    /// Asks the server that has just reported the shard `own`.
-    pub(super) fn refresh(known: Option<OtherShards>, own: ShardName, servers: &mut Servers) -> OtherShards {
-        let listed = list(servers).or_else(|error| known.and_then(|known| known.listed.ok()).ok_or(error));
-        OtherShards { own, listed }
+    /// Takes the list from the status of the given servers.
+    pub(super) fn of(own: &mut SlotStatus) -> OtherShards {
+        OtherShards { own: (own.name.clone(), own.slots.clone()), listed: std::mem::take(&mut own.others) }
     }
 
     /// Asks all shards at once, so that one that is down delays no other.
     pub(super) fn poll(&self, identifies: bool) -> Vec<Polled> {
-        let listed = match &self.listed {
-            Ok(listed) => listed,
-            Err(error) => return vec![Polled::of(Err(format!("cannot find the other shards: {error}")))],
-        };
-        let poll = |Listed { shard, connector, name }: &Listed| {
-            let polled = Polled::of(ask(shard, connector)).at(connector, identifies);
-            let reported = polled.snapshot.as_ref().ok().and_then(|snapshot| snapshot.shard.as_ref());
-            Polled { name: reported.map_or(name, |shard| &shard.name).clone(), slots: shard.ranges(), ..polled }
+        let poll = |name: &str, known: &SlotSet, connector: &Connector| {
+            let polled = Polled::of(ask(name, connector)).at(connector, identifies);
+            let slots = polled.slot_status().map_or(known, |reported| &reported.slots).clone();
+            Polled { name: name.into(), slots, ..polled }
         };
         std::thread::scope(|scope| {
-            let threads = Vec::from_iter(listed.iter().map(|listed| scope.spawn(move || poll(listed))));
+            let listed = self.listed.iter().map(|shard| (&shard.name, &shard.slots, &shard.connector));
+            let threads = Vec::from_iter(listed.map(|(name, slots, at)| scope.spawn(move || poll(name, slots, at))));
             threads.into_iter().map(|thread| thread.join().expect("a poll does not panic")).collect()
         })
     }
 }
 
-fn list(servers: &mut Servers) -> Result<Vec<Listed>, String> {
-    let (address, client) = servers.connected.as_mut().ok_or("the connection failed")?;
-    let mut shards = shards::list(client).map_err(|error| error.to_string())?;
-    shards.retain(|shard| !shard.is_own);
-    // `CLUSTER NODES` has no names, but `INFO` lists those of the unreachable shards in the same order.
-    let unreachable = Info::ask(client)?.field("shards_unreachable").unwrap_or_default();
-    let is_complete = unreachable.split_terminator(',').count() == shards.iter().filter(|it| it.is_unreachable).count();
-    let mut names = unreachable.split(',');
-    let listed = shards.into_iter().map(|shard| Listed {
-        connector: servers.connector.named_by(address, &shard.servers),
-        name: if is_complete && shard.is_unreachable { names.next().unwrap_or_default() } else { "" }.into(),
-        shard,
-    });
-    Ok(listed.collect())
-}
-
-fn ask(shard: &Shard, connector: &Connector) -> Result<Snapshot, String> {
+fn ask(name: &str, connector: &Connector) -> Result<Snapshot, String> {
     let mut servers = Servers { connector: connector.clone(), connected: None };
     let snapshot = servers.snapshot(|_| {}).map_err(|error| error.to_string())?;
     match &snapshot.shard {
-        Some(reported) if shard.slots.iter().all(|slot| reported.slots.contains(*slot)) => Ok(snapshot),
-        _ => Err(format!("{} does not report these slots; check the shard map", snapshot.address)),
+        Some(reported) if reported.name == name => Ok(snapshot),
+        _ => Err(format!("{} was not started with --shard {name}; check the shard map", snapshot.address)),
     }
 }

@@ -1,13 +1,15 @@
 //! Formats the status as a table, or as machine-readable lines.
 
 use super::shards::Polled;
+use super::slots::SlotStatus;
 use super::{Snapshot, stop_safety};
+use crate::client::shards::or_none;
 use crate::client::show::{AlarmRow, ReplicaRow, RestorableRow};
 use crate::commands::upgrade;
 use crate::terminal::progress;
 use crate::terminal::sanitize::sanitize;
 use crate::terminal::table::{self, Column};
-use skink_engine::command::ShardState;
+use skink_engine::key::slot::SlotSet;
 use skink_engine::version::{ClusterVersion, UnsupportedVersion};
 use std::fmt::Write;
 
@@ -67,15 +69,7 @@ pub(super) fn table(snapshot: &Snapshot) -> String {
             _ => writeln!(text, "upgrade unfinished at cluster version {version}; {}", upgrade::ADVICE),
         };
     }
-    let meaning = match snapshot.shard_state {
-        ShardState::Active => "",
-        ShardState::Retired(_) => "it refuses data requests until skink split finish or skink split cancel",
-        ShardState::Replaced(_) => "its slots belong to new shards, to which it redirects its clients",
-        ShardState::Pending(_) => "it refuses data requests until skink split finish",
-    };
-    if let Some(split) = snapshot.shard_state.split() {
-        let _ = writeln!(text, "the cluster is {} in split {split}: {meaning}", snapshot.shard_state.name());
-    }
+    text.extend(snapshot.shard.as_ref().map(SlotStatus::sentences));
     text.push_str(&stop_safety::line(&snapshot.stop_safety));
     let _ = writeln!(text, "{}", summary(snapshot));
     text
@@ -102,35 +96,38 @@ pub(super) fn lines(snapshot: &Snapshot) -> String {
     {
         let _ = writeln!(text, "upgrade=pending cluster_version={version}");
     }
-    if let Some(split) = snapshot.shard_state.split() {
-        let _ = writeln!(text, "shard_state={} shard_split={split}", snapshot.shard_state.name());
-    }
+    text.extend(snapshot.shard.as_ref().map(SlotStatus::lines));
     text
 }
 
 /// Formats a heading and a [`table`](fn@table) for each shard, and a summary line.
-pub(super) fn shard_tables(shards: &[&Polled]) -> String {
+pub(super) fn shard_tables(shards: &[&Polled], unassigned: &SlotSet) -> String {
     let mut text = String::new();
     for Polled { name, slots, addresses, snapshot, .. } in shards {
+        let slots = or_none(slots);
         let _ = match snapshot {
             Ok(snapshot @ Snapshot { keys, .. }) => {
                 let (keys, addresses) = (progress::keys(*keys), addresses.join(","));
                 writeln!(text, "shard {name}: slots {slots}, {keys}, at {addresses}\n{}", table(snapshot))
             }
-            Err(error) if slots.is_empty() => writeln!(text, "{}\n", sanitize(error)),
-            Err(error) if name.is_empty() => writeln!(text, "shard with slots {slots}: {}\n", sanitize(error)),
             Err(error) => writeln!(text, "shard {name}: slots {slots}, {}\n", sanitize(error)),
         };
     }
-    if shards.iter().all(|shard| !shard.slots.is_empty()) {
-        let healthy = shards.iter().filter(|shard| shard.is_healthy()).count();
-        let _ = writeln!(text, "healthy shards: {healthy} of {}", shards.len());
+    let healthy = shards.iter().filter(|shard| shard.is_healthy()).count();
+    let _ = write!(text, "healthy shards: {healthy} of {}", shards.len());
+    if !unassigned.is_empty() {
+        let _ = write!(
+            text,
+            ", but NO SHARD OWNS SLOTS {unassigned}\n    to fix it, restore the shard that had them, or give them an \
+             empty owner with `skink slots assign {unassigned} --to NAME`"
+        );
     }
+    text.push('\n');
     text
 }
 
-/// Formats a line for each shard, followed by its [`lines`]. The first field of each is the shard's name, if known.
-pub(super) fn shard_lines(shards: &[&Polled]) -> String {
+/// Formats a line for each shard, followed by its [`lines`]. The first field of each is the shard's name.
+pub(super) fn shard_lines(shards: &[&Polled], unassigned: &SlotSet) -> String {
     let mut text = String::new();
     for Polled { name, slots, snapshot, .. } in shards {
         let Ok(snapshot) = snapshot else {
@@ -139,6 +136,9 @@ pub(super) fn shard_lines(shards: &[&Polled]) -> String {
         };
         let first = format!("slots={slots} reachable=true keys={}\n", snapshot.keys);
         text.extend((first + &lines(snapshot)).lines().map(|line| format!("shard={name} {line}\n")));
+    }
+    if !unassigned.is_empty() {
+        let _ = writeln!(text, "slots_unassigned={unassigned}");
     }
     text
 }
@@ -152,7 +152,7 @@ fn summary(snapshot: &Snapshot) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ShardState, lines, table};
+    use super::{lines, table};
     use crate::client::recovery::tests::recovery;
     use crate::client::show::tests::replica;
     use crate::commands::status::Snapshot;
@@ -171,7 +171,6 @@ mod tests {
             cluster_version: Some(9),
             is_upgrade_pending: false,
             shard: None,
-            shard_state: ShardState::Active,
             keys: 0,
         }
     }
@@ -192,16 +191,6 @@ not safe to stop a replica: replica 3 is catching up (lag 334)
         assert_eq!(table(&snapshot()), expected);
         let single = Snapshot { replicas: vec![replica(1, "single", "serving", 0)], ..snapshot() };
         assert!(table(&single).ends_with("\n1 of 1 replica is serving, according to 127.0.0.1:7379\n"));
-    }
-
-    #[test]
-    fn split_is_shown_and_is_not_healthy() {
-        let active = Snapshot { replicas: vec![replica(1, "single", "serving", 0)], ..snapshot() };
-        assert!(active.is_healthy());
-        let retired = Snapshot { shard_state: ShardState::Retired("a1".parse().unwrap()), ..active };
-        assert!(table(&retired).contains("\nthe cluster is retired in split 00000000000000a1: it refuses"));
-        assert!(lines(&retired).ends_with("\nshard_state=retired shard_split=00000000000000a1\n"));
-        assert!(!retired.is_healthy());
     }
 
     #[test]

@@ -128,9 +128,7 @@ pub enum SettingsError {
     #[error("a shard always answers the Redis Cluster protocol: remove --shard or --redis-cluster false")]
     ShardWithoutProtocol,
     /// A map was given, but not this cluster's part in it.
-    #[error(
-        "--shard-map needs --shard with this cluster's name in the map, or --redis-cluster if it is not a shard yet"
-    )]
+    #[error("--shard-map needs --shard with this cluster's name in the map")]
     NoShard,
     /// The Sentinel port would be one that the server already uses.
     #[error("the server already listens on {0} for clients or other replicas: give --sentinel-listen another port")]
@@ -340,7 +338,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         (Some(_), _) if settings.redis_cluster == Some(false) => return Err(SettingsError::ShardWithoutProtocol),
         (Some(name), Some(map)) => Some(Sharding::Shard { name, map }),
         (Some(_), None) => return Err(SettingsError::NoShardSetting("--shard", "--shard-map")),
-        (None, map) if settings.redis_cluster == Some(true) => Some(Sharding::AllSlots { map }),
+        (None, None) if settings.redis_cluster == Some(true) => Some(Sharding::AllSlots),
         (None, Some(_)) => return Err(SettingsError::NoShard),
         (None, None) => None,
     };

@@ -4,7 +4,7 @@
 mod valkey;
 
 use crate::SMALL;
-use skink_tests::cluster::{Addresses, REPLICAS};
+use skink_tests::cluster::REPLICAS;
 use skink_tests::shards::map_entry;
 use skink_tests::{Server, Shards, Watchdog, Wire};
 
@@ -71,8 +71,8 @@ fn login_and_permissions_come_before_redirection() {
     let _watchdog = Watchdog::minutes(2, "login_and_permissions_come_before_redirection");
     let folder = tempfile::tempdir().unwrap();
     let [map, users] = ["shards.toml", "users.acl"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
-    let entry = |name, slots, port: u16| map_entry(name, slots, &[format!("127.0.0.1:{port}")]);
-    std::fs::write(&map, entry("low", "0-8191", 1) + &entry("high", "8192-16383", 2)).unwrap();
+    // A shard that has never answered is taken to own the slots that no other does.
+    std::fs::write(&map, map_entry("high", &["127.0.0.1:2".into()])).unwrap();
     std::fs::write(&users, "user default off\nuser app on >a-long-secret-password ~{a}mine* +@all\n").unwrap();
     let server = Server::start(&[SMALL, &["--shard", "low", "--shard-map", &map, "--acl-file", &users]].concat());
     server.wire().exchange(
@@ -167,30 +167,4 @@ fn unsharded_cluster_counts_what_a_shard_would_refuse() {
     let lines: Vec<_> = log.lines().filter(|line| line.contains("a shard would refuse")).collect();
     let client = format!("client={}", wire.stream().local_addr().unwrap());
     assert!(lines[0].contains("command=incr in a script") && lines[0].contains(&client), "{log}");
-}
-
-#[test]
-fn replaced_cluster_redirects_requests_and_sharded_subscribers() {
-    let _watchdog = Watchdog::minutes(2, "replaced_cluster_redirects_requests_and_sharded_subscribers");
-    let folder = tempfile::tempdir().unwrap();
-    let map = folder.path().join("shards.toml").to_str().unwrap().to_owned();
-    let [low, high] = [1, 2].map(|number| [Addresses::free().client(number)]);
-    std::fs::write(&map, map_entry("low", "0-8191", &low) + &map_entry("high", "8192-16383", &high)).unwrap();
-    let start = |name, [address]: &[String; 1]| {
-        Server::start(&[SMALL, &["--shard", name, "--shard-map", &map, "--listen", address]].concat())
-    };
-    let old = Server::start(&[SMALL, &["--redis-cluster", "--shard-map", &map]].concat());
-    let (mut wire, mut subscriber) = (old.wire(), old.wire());
-    subscriber.exchange("SSUBSCRIBE a; SSUBSCRIBE b", "*3 ssubscribe a; *3 ssubscribe b");
-    wire.exchange("SPUBLISH a last; SHARD RETIRE 1", ":1; +OK");
-    subscriber.exchange("", "*3 smessage a last");
-    wire.exchange("MGET a b; SSUBSCRIBE a; SHARD REPLACE 1", "-CLUSTERDOWN; -CLUSTERDOWN; +OK");
-
-    // A library may give up on a channel whose new shard does not serve yet.
-    let _low = start("low", &low);
-    subscriber.exchange("", "*3 sunsubscribe b :1");
-    subscriber.exchange("SSUBSCRIBE b; PING", &format!("-MOVED 3300 {}; *2 pong", low[0]));
-    wire.exchange("MGET b a; EVAL return(1) 1 b; GET a", "-MOVED 3300; -MOVED 3300; -CLUSTERDOWN");
-    let _high = start("high", &high);
-    subscriber.exchange("", "*3 sunsubscribe a :0");
 }

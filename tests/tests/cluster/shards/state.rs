@@ -1,30 +1,30 @@
-//! A shard's slots as durable, agreed state: founding, the checks at startup, and `skink restore --shard`.
+//! A shard's slots as durable, agreed state: founding, the checks at startup, and restores.
 
 use crate::SMALL;
-use crate::redelivery::pop_without_reading;
-use skink_tests::cluster::{Addresses, REPLICAS, wait_until};
-use skink_tests::server::{run, verify};
-use skink_tests::shards::{HALVES, map_entry};
-use skink_tests::{Cluster, Server, Watchdog, binary};
+use skink_tests::cluster::{Addresses, wait_until};
+use skink_tests::server::run;
+use skink_tests::shards::{assign, map_entry, wait_for_cluster_info};
+use skink_tests::{Server, Watchdog, binary};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
-const SPLIT: &str = "00000000000000aa";
-
-/// A folder with two maps of the shards `low` and `high`. In `parts`, they come from a split.
-struct Site(TempDir);
+/// A folder with a map of the shards `low` and `high`.
+struct Site(TempDir, Addresses);
 
 impl Site {
     fn new() -> Site {
-        let site = Site(tempfile::tempdir().unwrap());
-        let addresses = Addresses::free();
-        for (map, line) in [("halves", ""), ("parts", "from_split = true\n")] {
-            let entry = |(host, (name, slots))| map_entry(name, slots, &[addresses.client(host)]) + line;
-            fs::write(site.path(map), (1..).zip(HALVES).map(entry).collect::<String>()).unwrap();
-        }
+        let site = Site(tempfile::tempdir().unwrap(), Addresses::free());
+        let entry = |name, host| map_entry(name, &[site.1.client(host)]);
+        fs::write(site.path("map"), entry("low", 1) + &entry("high", 2)).unwrap();
         site
+    }
+
+    /// Starts a shard on a data directory.
+    fn shard(&self, name: &str, data: &str) -> Server {
+        let address = self.1.client(if name == "low" { 1 } else { 2 });
+        self.serve(data, &format!("--shard {name} --shard-map @map --listen {address} --retention 1h"))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -92,186 +92,123 @@ impl Drop for Waiting {
     }
 }
 
-/// Returns the arguments that restore the folder `retired` by a replay, up to the marker of its newest checkpoint.
-fn before_last_backup(server: &Server) -> String {
-    format!("@retired --before {}", server.info("executed_instance") << 16)
+/// Moves a range of slots, and waits until that has finished.
+fn move_slots(source: &Server, range: &str, target: &str) {
+    source.wire().exchange(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {target}"), "+OK");
+    wait_for_cluster_info(source.address(), "shard_state", "idle");
 }
 
-fn assert_state(data: &Path, slots: &str, state: &str) {
-    let verified = verify(data);
-    let has = |name: &str, value: &str| verified.text.contains(&format!("  {name:<30} {value}\n"));
-    assert!(verified.is_clean && has("slots", slots) && has("shard state", state), "{}", verified.text);
-}
-
-#[test]
-fn settings_must_match_the_directory() {
-    let _watchdog = Watchdog::minutes(5, "settings_must_match_the_directory");
-    let site = Site::new();
-    site.assert_does_not_start("low", "--shard typo --shard-map @halves", "the shard map has no shard typo");
-    site.assert_does_not_start("low", "--shard low --shard-map @parts", "must not be founded empty");
-    assert!(!site.path("low").exists());
-    site.serve("low", "--shard low --shard-map @halves").wire().exchange("SET b 1; SET a 1", "+OK; -MOVED");
-    site.assert_does_not_start("low", "", "holds the shard with slots 0-8191: start it with --shard");
-    site.assert_does_not_start("low", "--redis-cluster --shard-map @halves", "start it with --shard");
-    site.assert_does_not_start("low", "--shard high --shard-map @halves", "gives slots 8192-16383 to shard high");
-    let mut unmapped = site.serve("low", "--shard former --shard-map @halves");
-    unmapped.wire().exchange("GET b; GET a", "1; -MOVED");
-    assert!(unmapped.log().contains("the shard map has no shard former"));
-    unmapped.stop();
-    site.expect("inspect deplog @low", 0, &["slots 0-8191 shard state active"]);
-
-    site.serve("plain", "--redis-cluster").stop();
-    site.assert_does_not_start("plain", "--shard low --shard-map @halves", "holds data that is not a shard's");
+/// Takes a backup of one shard, and returns its folder.
+fn back_up(server: &Server, name: &str) -> String {
+    let reply = server.wire().call(&[b"STATEMENT", format!("BACKUP TO '{name}'").as_bytes()]);
+    String::from_utf8(reply).unwrap().lines().last().unwrap().into()
 }
 
 #[test]
-fn every_restore_keeps_slots_and_state() {
-    let _watchdog = Watchdog::minutes(5, "every_restore_keeps_slots_and_state");
+fn shard_must_be_started_as_one() {
+    let _watchdog = Watchdog::minutes(5, "shard_must_be_started_as_one");
     let site = Site::new();
-    let server = site.serve("low", "--shard low --shard-map @halves --retention 1h");
-    let back_up = |to: &str| site.expect(&format!("backup --from {} --to @{to}", server.address()), 0, &[]);
-    server.wire().exchange("SET b 1", "+OK");
-    back_up("active");
-    server.wire().exchange(&format!("SHARD RETIRE {SPLIT}"), "+OK");
-    let local = String::from_utf8(server.wire().call(&[b"STATEMENT", b"BACKUP TO 'local'"])).unwrap();
-    back_up("retired");
-    let replayed = before_last_backup(&server);
-    drop(server);
-    let retired = format!("retired in split {SPLIT}");
-    for (number, (source, state)) in [
-        ("@active --shard low --shard-map @halves", "active"),
-        ("@retired", &retired),
-        (local.lines().last().unwrap(), &retired),
-        ("@retired --on-demand", &retired),
-        ("@retired --accept-data-loss", &retired),
-        ("@low --force-new-cluster", &retired),
-        ("@retired --until 65536", "active"),
-        (&replayed, &retired),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let summary = format!("slots 0-8191 shard state {state} keys 1 ");
-        site.expect(&format!("restore {source} --data @{number} --log-file-mb 2"), 0, &[&summary]);
-        assert_state(&site.path(&number.to_string()), "0-8191", state);
+    site.shard("low", "low").stop();
+    site.assert_does_not_start("low", "", "holds a shard: start it with --shard");
+    site.assert_does_not_start("low", "--redis-cluster", "holds a shard: start it with --shard");
+}
+
+#[test]
+fn every_restore_drops_the_slots_that_have_moved_since() {
+    let _watchdog = Watchdog::minutes(5, "every_restore_drops_the_slots_that_have_moved_since");
+    let site = Site::new();
+    let mut low = site.serve("low", "--retention 1h");
+    low.wire().exchange("SET a old; SET b 1; SET c old", "+OK; +OK; +OK");
+    let unsharded = back_up(&low, "unsharded");
+    low.stop();
+    let (mut low, mut high) = (site.shard("low", "low"), site.shard("high", "high"));
+    move_slots(&low, "8192 16383", "high");
+    let sharded = back_up(&low, "sharded");
+    let before_second_move = (low.info("executed_instance") + 1) << 16;
+    move_slots(&low, "7365 7365", "high");
+    high.wire().exchange("SET a new; SET c new", "+OK; +OK");
+    low.kill9();
+    let sources = [
+        unsharded,
+        sharded.clone(),
+        format!("{sharded} --on-demand"),
+        format!("{sharded} --accept-data-loss"),
+        format!("@low --before {before_second_move}"),
+        "@low --force-new-cluster".into(),
+    ];
+    for (number, source) in sources.iter().enumerate() {
+        site.expect(&format!("restore {source} --data @{number} --log-file-mb 2"), 0, &[]);
+        high.kill9();
+        let restored = site.shard("low", &number.to_string());
+        let mut wire = restored.wire();
+        // These are held until the other shard has answered.
+        wire.exchange("GET c; GET b", "");
+        assert!(restored.wire().say("INFO cluster").contains("shard_state:restored"), "{source}");
+        high.restart();
+        wait_for_cluster_info(restored.address(), "shard_state", "idle");
+        let [moved, kept] = [wire.words(), wire.words()];
+        assert!(moved.starts_with("-MOVED 7365") || moved.starts_with("-CLUSTERDOWN"), "{source}: {moved}");
+        assert!(kept == "1" || kept.starts_with("-CLUSTERDOWN"), "{source}: {kept}");
+        wait_for_cluster_info(restored.address(), "shard_slots", "0-7364,7366-8191");
+        wire.exchange("GET b; DBSIZE", "1; :1");
     }
 }
 
 #[test]
-fn restore_splits_only_a_retired_source() {
-    let _watchdog = Watchdog::minutes(5, "restore_splits_only_a_retired_source");
+fn restored_shard_needs_the_whole_map_and_drops_slots_that_have_come_back() {
+    let _watchdog = Watchdog::minutes(5, "restored_shard_needs_the_whole_map_and_drops_slots_that_have_come_back");
     let site = Site::new();
-    let server = site.serve("old", "--redis-cluster --retention 1h");
-    let back_up = |to: &str| site.expect(&format!("backup --from {} --to @{to}", server.address()), 0, &[]);
-    server.wire().exchange("MSET a 1 b 2 {b}c 3", "+OK");
-    back_up("early");
-    server.wire().exchange(&format!("SHARD RETIRE {SPLIT}"), "+OK");
-    back_up("retired");
-    let replayed = before_last_backup(&server);
-    drop(server);
-    for (arguments, code, reason) in [
-        ("@early --shard low --shard-map @parts", 1, "the source is not retired"),
-        ("@retired --until 65536 --shard low --shard-map @parts", 1, "the source is not retired"),
-        ("@retired --shard low --shard-map @halves", 1, "lacks `from_split = true`"),
-        ("@retired --shard typo --shard-map @parts", 1, "has no shard typo, only low, high"),
-        ("@retired --shard low --shard-map @absent", 1, "cannot use the shard map"),
-        ("@retired --shard low", 2, "--shard-map"),
-        ("@retired --shard-map @parts", 2, "--shard"),
-        ("@retired --shard low --shard-map @parts --on-demand", 2, "cannot be used with"),
-        ("@retired --shard low --shard-map @parts --accept-data-loss", 2, "cannot be used with"),
-    ] {
-        site.expect(&format!("restore --data @part --log-file-mb 2 {arguments}"), code, &[reason]);
-        assert!(!site.path("part").exists(), "{arguments}");
-    }
+    let (mut low, high) = (site.shard("low", "low"), site.shard("high", "high"));
+    assign(low.address(), "0-16383");
+    low.wire().exchange("SET a kept; SET b old", "+OK; +OK");
+    move_slots(&low, "15495 15495", "high");
+    move_slots(&high, "15495 15495", "low");
+    site.expect(&format!("restore {} --data @restored --log-file-mb 2", back_up(&low, "backup")), 0, &[]);
+    move_slots(&low, "3300 3300", "high");
+    high.wire().exchange("SET b new", "+OK");
+    move_slots(&high, "3300 3300", "low");
+    low.kill9();
 
-    site.expect("restore @retired --data @whole --log-file-mb 2", 0, &["restore again with --shard"]);
-    site.assert_does_not_start("whole", "--shard low --shard-map @parts", "holds data that is not a shard's");
-    let sources = ["@retired --reset-clock", &replayed, "@old --force-new-cluster", "@whole"];
-    for (number, source) in sources.into_iter().enumerate() {
-        let line = format!("restore {source} --data @{number} --log-file-mb 2 --shard low --shard-map @parts");
-        site.expect(&line, 0, &["keys 2 kept, 1 dropped"]);
-        assert_state(&site.path(&number.to_string()), "0-8191", &format!("pending in split {SPLIT}"));
-    }
-    site.expect("restore @0 --data @high --shard high --shard-map @parts", 1, &["do not include this shard's slots"]);
+    let map = fs::read_to_string(site.path("map")).unwrap();
+    fs::write(site.path("old-map"), &map).unwrap();
+    fs::write(site.path("map"), map.clone() + &map_entry("third", &[site.1.client(3)])).unwrap();
+    wait_until("the reload", || high.wire().say("INFO cluster").contains("third"), String::new);
+    let restored = site.serve("restored", &format!("--shard low --shard-map @old-map --listen {}", site.1.client(1)));
+    let info = || restored.wire().say("INFO cluster");
+    wait_until("the error", || info().contains("lists shard third, but that of shard low does not"), info);
+    fs::write(site.path("map"), map).unwrap();
+    wait_for_cluster_info(restored.address(), "slots_unassigned", "3300");
+    restored.wire().exchange("GET a; GET b", "kept; -CLUSTERDOWN Hash slot not served");
 }
 
 #[test]
-fn members_that_disagree_do_not_form_a_cluster() {
-    let _watchdog = Watchdog::minutes(5, "members_that_disagree_do_not_form_a_cluster");
+fn lost_slots_get_an_owner_only_on_command() {
+    let _watchdog = Watchdog::minutes(5, "lost_slots_get_an_owner_only_on_command");
     let site = Site::new();
-    for (number, (first, second, reason)) in [
-        ("--shard low --shard-map @halves", "", "is not in a shard"),
-        ("--shard low --shard-map @halves", "--shard high --shard-map @halves", "shard with slots 8192-16383"),
-        ("--shard low --shard-map @halves", "--shard low --shard-map @parts", "must not be founded empty"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let addresses = Addresses::free();
-        let members = format!("--cluster 1={},2={}", addresses.peer(1), addresses.peer(2));
-        let replicas = [(1, first), (2, second)].map(|(replica, options)| {
-            site.spawn(&format!("{number}-{replica}"), &format!("--replica {replica} {members} {options}"))
-        });
-        replicas.iter().for_each(|replica| replica.wait_for_log(reason));
-        assert!(!site.path(&format!("{number}-1/FORMAT")).exists());
+    let (mut low, high) = (site.shard("low", "low"), site.shard("high", "high"));
+    assign(low.address(), "0-8191");
+    high.wire().exchange("CLUSTER ADDSLOTSRANGE 8000 16383", "-ERR shard low owns slots 8000-8191");
+    assign(high.address(), "8192-16383");
+    low.kill9();
+    high.wire().exchange("CLUSTER ADDSLOTS 3300", "-ERR shard low does not answer");
+    let empty = site.shard("low", "empty");
+    for server in [&empty, &high] {
+        wait_for_cluster_info(server.address(), "slots_unassigned", "0-8191");
+        server.wire().exchange("SET b 1", "-CLUSTERDOWN Hash slot not served");
     }
+    high.wire().exchange("CLUSTER ADDSLOTS 3300; SET b 1", "+OK; +OK");
 }
 
 #[test]
-#[ignore = "waits for the return delay"]
-fn restored_part_is_a_cluster_with_its_share_of_the_state() {
-    let _watchdog = Watchdog::minutes(5, "restored_part_is_a_cluster_with_its_share_of_the_state");
-    let site = Site::new();
-    let old = site.serve("old", "--redis-cluster");
-    let mut wire = old.wire();
-    for tag in ["a", "b"] {
-        wire.exchange(&format!("SET {tag} 1 PXAT 99000000000000; SETRANGE {{{tag}}}long 500000 x"), "+OK; :500001");
-        wire.exchange(&format!("RPUSH {{{tag}}}list{}", " element".repeat(2000)), ":2000");
-    }
-    wire.exchange("CONFIG SET notify-keyspace-events Kx", "+OK");
-    let script = String::from_utf8(wire.call(&[b"SCRIPT", b"LOAD", b"return 7"])).unwrap();
-    let _clients = ["queue:{a}", "queue:{b}"].map(|queue| pop_without_reading(&old, queue));
-    wire.exchange(&format!("DEL filler; SHARD RETIRE {SPLIT}"), ":1; +OK");
-    site.expect(&format!("backup --from {} --to @backup", old.address()), 0, &[]);
-
-    let restore = "restore @backup --log-file-mb 2 --shard low --shard-map @parts --data";
-    for data in ["@1", "@2"] {
-        site.expect(&format!("{restore} {data}"), 0, &["keys 3 kept, 3 dropped open deliveries 1 kept, 1 dropped"]);
-    }
-    site.expect("restore @1 --data @3 --shard low --shard-map @parts", 0, &["this is an identical copy"]);
-    let mut cluster = site.with_options("--shard low --shard-map @parts", |options| {
-        Cluster::start_on(options, |_, replica| site.path(&replica.to_string()))
+fn founders_that_disagree_do_not_form_a_cluster() {
+    let _watchdog = Watchdog::minutes(5, "founders_that_disagree_do_not_form_a_cluster");
+    let (site, addresses) = (Site::new(), Addresses::free());
+    let members = format!("--cluster 1={},2={}", addresses.peer(1), addresses.peer(2));
+    let replicas = [(1, "--shard low --shard-map @map"), (2, "")].map(|(replica, options)| {
+        site.spawn(&replica.to_string(), &format!("--replica {replica} {members} {options}"))
     });
-    cluster.wire(1).exchange("GET b", "-CLUSTERDOWN");
-
-    // One member is replaced, and another rebuilds itself.
-    cluster.kill9(1);
-    fs::remove_dir_all(site.path("1")).unwrap();
-    cluster.restart(1);
-    cluster.wait_for_info(1, "replica_state", |state| state == "serving");
-    cluster.wire(1).exchange("GET b", "-CLUSTERDOWN");
-    assert_eq!(cluster.wire(3).insist_on(&format!("SHARD ACTIVATE {SPLIT}")), "+OK\\r\\n");
-    cluster.kill9(2);
-    fs::write(site.path("2/LABEL"), "corrupt").unwrap();
-    cluster.restart(2);
-    let log = || cluster.server(2).log();
-    wait_until("the rebuild", || log().contains("rebuild complete"), log);
-
-    for replica in REPLICAS {
-        let mut wire = cluster.wire(replica);
-        let job = || cluster.wire(replica).say("LINDEX queue:{b} 0");
-        wait_until("the returned job", || job().contains("job"), job);
-        wire.exchange("PEXPIRETIME b; STRLEN {b}long; LLEN {b}list; DBSIZE", ":99000000000000; :500001; :2000; :4");
-        wire.exchange(&format!("EVALSHA {} 0; GET a", script.lines().last().unwrap()), ":7; -MOVED");
-        wire.exchange("CONFIG GET notify-keyspace-events", "*2 notify-keyspace-events xK");
-    }
-
-    let addresses = cluster.addresses();
-    let members = format!("--cluster {},4={}", addresses.members(4, false), addresses.peer(4));
-    let other_shard = site.spawn("4", &format!("--replica 4 {members} --shard high --shard-map @parts"));
-    other_shard.wait_for_log("is in the shard with slots 0-8191, and this one is in the shard with slots 8192-16383");
-    let reply = cluster.wire(3).say(&format!("REPLICA ADD 4 {}", addresses.peer(4)));
-    assert!(reply.contains("was not added") && reply.contains("it is in the shard with slots 8192-16383"), "{reply}");
-    cluster.finish();
-    assert_state(&site.path("1"), "0-8191", "active");
+    replicas
+        .iter()
+        .for_each(|replica| replica.wait_for_log("replica 1 was started with --shard, and replica 2 without"));
+    assert!(!site.path("1/FORMAT").exists());
 }

@@ -1,11 +1,14 @@
-//! The shell, `skink status`, `skink import`, `skink export` and `skink backup` with shards.
+//! The shell, `skink slots` and the other subcommands with shards.
 //!
 //! The key `b` belongs to the shard `low`, and `a` to `high`.
 
 use serde_json::{Value, json};
-use skink_tests::cluster::wait_until;
+use skink_tests::browser::Browser;
+use skink_tests::cluster::{Addresses, wait_until};
+use skink_tests::shards::{map_entry, wait_for_cluster_info};
 use skink_tests::{LiveImport, RedisServer, Server, Shards, ValkeyCluster, Watchdog, Wire, binary};
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 fn start(address: &str, arguments: &[&str]) -> Child {
@@ -40,6 +43,162 @@ fn sizes(shards: &Shards<Server>) -> [u64; 2] {
     [&shards.low, &shards.high].map(|shard| redis::cmd("DBSIZE").query(&mut shard.connect()).unwrap())
 }
 
+/// Runs a subcommand whose arguments are separated by spaces, and returns all of its output.
+#[track_caller]
+fn skink(server: &Server, line: &str, code: i32) -> String {
+    let (out, err) = run(server.address(), &Vec::from_iter(line.split(' ')), "", code);
+    out + &err
+}
+
+/// Like [`skink`], for a subcommand that needs no server.
+#[track_caller]
+fn offline(line: &str, code: i32) -> String {
+    let mut command = Command::new(binary::skink());
+    let (out, err) =
+        finish(command.args(line.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap(), code);
+    out + &err
+}
+
+/// Kills a server, and deletes its data.
+fn lose(server: &mut Server) {
+    server.kill9();
+    std::fs::remove_dir_all(server.data()).unwrap();
+}
+
+fn backups_in(folder: &Path) -> usize {
+    std::fs::read_dir(folder).unwrap().filter(|entry| entry.as_ref().unwrap().file_name().len() > 20).count()
+}
+
+#[test]
+fn unsharded_cluster_grows_to_two_shards_and_shrinks_again() {
+    let _watchdog = Watchdog::minutes(5, "unsharded_cluster_grows_to_two_shards_and_shrinks_again");
+    let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
+    let (map, backups) = (folder.path().join("shards.toml"), folder.path().join("backups"));
+    std::fs::write(&map, map_entry("old", &[addresses.client(1)]) + &map_entry("new", &[addresses.client(2)])).unwrap();
+    let (map, backup) = (map.to_str().unwrap(), format!("backup --to {}", backups.display()));
+    let mut old = Server::start(&["--listen", &addresses.client(1)]);
+    let new = Server::start(&["--listen", &addresses.client(2), "--shard", "new", "--shard-map", map]);
+    assert_has(&skink(&old, "slots move 0-9 --to new", 1), "was not started as a shard");
+    old.stop();
+    old.add_options(&["--shard", "old", "--shard-map", map]);
+    old.restart();
+    old.wire().exchange("MSET a 1 b 2; SELECT 1; SET c 3", "+OK; +OK; +OK");
+    assert!(!skink(&old, &backup, 0).contains("shard"));
+
+    assert_has(&skink(&old, "slots move 0-9 --to newer", 1), "has no shard newer, only old, new");
+    assert_has(&skink(&new, "slots move 8192-16383 --to new", 1), "database");
+    old.wire().exchange("SELECT 1; DEL c", "+OK; :1");
+    let moved = skink(&new, "slots move 8192-16383 --to new", 0);
+    assert_has(&moved, "1 with keys of several slots");
+    assert_has(&moved, "shard new owns slots 8192-16383; the move took");
+    old.wire().exchange("GET a; DBSIZE", "-MOVED; :1");
+    assert_eq!(skink(&old, "slots move 8192-16383 --to new", 0), "shard new owns slots 8192-16383 already\n");
+    assert_has(&skink(&old, "slots cancel", 1), "no slots are moving");
+    assert_has(&skink(&old, &backup, 0), "the set is complete");
+
+    skink(&old, "slots move --from old --to new", 0);
+    new.wire().exchange("GET a; GET b", "1; 2");
+    assert_has(&skink(&new, "status", 0), "shard old: slots none, 0 keys");
+    // The last backup of a removed shard has slots, but is no longer part of the set.
+    std::fs::write(map, map_entry("new", &[addresses.client(2)])).unwrap();
+    wait_for_cluster_info(new.address(), "shard_list", &format!("new/0-16383/{}", new.address()));
+    skink(&new, &backup, 0);
+    assert_has(&offline(&format!("verify {}", backups.display()), 0), "the set of shards new is complete");
+}
+
+#[test]
+fn backups_and_imports_go_on_while_slots_move() {
+    let _watchdog = Watchdog::minutes(5, "backups_and_imports_go_on_while_slots_move");
+    let (mut shards, folder) = (Shards::of_servers(&[]), tempfile::tempdir().unwrap());
+    let (root, low) = (folder.path().display(), shards.low.address().to_string());
+    let (backup, verify) = (format!("backup --to {root} --keep 1"), format!("verify {root}"));
+    let line = |key: u32| json!({ "key": key.to_string(), "type": "list", "value": ["x"] }).to_string() + "\n";
+    // The import finds the slots before it reads its input.
+    let mut import = start(&low, &["import"]);
+    let mut input = import.stdin.take().unwrap();
+    input.write_all(String::from_iter((0..3000).map(line)).as_bytes()).unwrap();
+    skink(&shards.low, "slots move 0-4095 --to high", 0);
+    drop(input);
+    assert_has(&finish(import, 0).1, "imported 3,000 keys");
+    assert_eq!(sizes(&shards).iter().sum::<u64>(), 3000);
+
+    std::thread::scope(|scope| {
+        let moves =
+            scope.spawn(|| ["low", "high", "low"].map(|to| run(&low, &["slots", "move", "0-4095", "--to", to], "", 0)));
+        while {
+            skink(&shards.high, &backup, 0);
+            assert_has(&offline(&verify, 0), "is complete");
+            !moves.is_finished()
+        } {}
+    });
+    assert_has(&offline(&format!("restore {root} --data {root}/new"), 1), &format!("{root}/high or {root}/low"));
+
+    shards.high.kill9();
+    let before = offline(&format!("verify {root}/low"), 0);
+    assert_has(&skink(&shards.low, &backup, 1), "cannot back up shard high, so no shard was backed up");
+    assert_eq!(backups_in(&folder.path().join("low")), 1);
+    assert_has(&offline(&verify, 0), before.split(" in ").next().unwrap());
+}
+
+#[test]
+fn lost_shard_is_restored_without_the_slots_that_have_moved() {
+    let _watchdog = Watchdog::minutes(5, "lost_shard_is_restored_without_the_slots_that_have_moved");
+    let (mut shards, folder) = (Shards::of_servers(&[]), tempfile::tempdir().unwrap());
+    let root = folder.path().display();
+    shards.low.wire().exchange("SET b old; SET c stays", "+OK; +OK");
+    skink(&shards.low, &format!("backup --to {root}"), 0);
+    skink(&shards.low, "slots move 3000-3999 --to high", 0);
+    shards.high.wire().exchange("SET b new", "+OK");
+    lose(&mut shards.low);
+    let restore = format!("restore {root}/low --data {}", shards.low.data().display());
+    assert_has(&offline(&restore, 0), "first asks all other shards");
+
+    shards.high.kill9();
+    shards.low.restart();
+    assert_has(&skink(&shards.low, "status", 1), "the shard was restored, and serves nothing");
+    shards.high.restart();
+    wait_for_cluster_info(shards.low.address(), "shard_state", "idle");
+    wait_for_cluster_info(shards.low.address(), "shards_unreachable", "");
+    shards.low.wire().exchange("GET b; GET c; DBSIZE", "-MOVED 3300; stays; :1");
+    shards.high.wire().exchange("GET b", "new");
+}
+
+#[test]
+fn lost_slots_are_unhealthy_until_they_are_assigned() {
+    let _watchdog = Watchdog::minutes(5, "lost_slots_are_unhealthy_until_they_are_assigned");
+    let (mut shards, folder) = (Shards::of_servers(&[]), tempfile::tempdir().unwrap());
+    lose(&mut shards.high);
+    shards.high.restart();
+    wait_for_cluster_info(shards.low.address(), "slots_unassigned", "8192-16383");
+    assert_has(&skink(&shards.low, "status", 1), "NO SHARD OWNS SLOTS 8192-16383");
+    assert_has(&skink(&shards.low, "status --json", 1), r#""slots_unassigned":"8192-16383""#);
+    for line in [&format!("backup --to {}", folder.path().display()), "slots move 8192-16383 --to low"] {
+        assert_has(&skink(&shards.low, line, 1), "no shard owns slots 8192-16383");
+    }
+    assert_has(&skink(&shards.low, "slots assign 0-16383 --to high", 1), "shard low owns slots 0-8191");
+    for _ in 0..2 {
+        skink(&shards.low, "slots assign 8192-16383 --to high", 0);
+    }
+    assert!(skink(&shards.low, "status", 0).ends_with("\nhealthy shards: 2 of 2\n"));
+}
+
+#[test]
+#[ignore = "needs chromium"]
+fn console_shows_all_shards_and_slots_without_an_owner() {
+    let _watchdog = Watchdog::minutes(5, "console_shows_all_shards_and_slots_without_an_owner");
+    let shows = |id: &str, text: &str| format!("document.getElementById('{id}').textContent.includes('{text}')");
+    let (mut shards, console) = (Shards::of_servers(&[]), Addresses::free().client(1));
+    lose(&mut shards.high);
+    shards.high.add_options(&["--metrics-listen", &console]);
+    shards.high.restart();
+    let mut browser = Browser::open(&format!("http://{console}/"));
+    browser.wait_until(&shows("shards", "lowserving0-8191"));
+    browser.wait_until(&shows("notices", "No shard owns slots 8192-16383"));
+    browser.wait_until(&shows("state", "no slots, needs attention"));
+    skink(&shards.low, "slots assign 8192-16383 --to high", 0);
+    browser.wait_until(&shows("state", "serving"));
+}
+
 #[test]
 fn shell_follows_keys_and_keeps_other_requests_on_its_shard() {
     let _watchdog = Watchdog::minutes(5, "shell_follows_keys_and_keeps_other_requests_on_its_shard");
@@ -70,10 +229,7 @@ fn shell_follows_keys_and_keeps_other_requests_on_its_shard() {
         assert!(err.contains("covers only shard low (slots 0-8191)") && !out.contains("covers"), "{out}{err}");
     }
     assert_eq!(sizes(&shards), [0, 2]);
-    let folder = tempfile::tempdir().unwrap();
-    for arguments in [&["export"][..], &["backup", "--to", folder.path().to_str().unwrap()]] {
-        assert_has(&run(shards.high.address(), arguments, "", 0).1, "covers only shard high");
-    }
+    assert_has(&run(shards.high.address(), &["export"], "", 0).1, "covers only shard high");
 }
 
 #[test]
@@ -82,7 +238,12 @@ fn shell_keeps_its_login_and_does_not_fail_over_to_another_shard() {
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&password, "a password that is long enough").unwrap();
     let login = ["--password-file", password.path().to_str().unwrap()];
-    let mut shards = Shards::of_servers(&login);
+    let mut shards = Shards::of_servers(&[]);
+    for server in [&mut shards.low, &mut shards.high] {
+        server.stop();
+        server.add_options(&[login, ["--shard-password-file", login[1]]].concat());
+        server.restart();
+    }
     let both = format!("{},{}", shards.low.address(), shards.high.address());
     let mut shell = start(&both, &[&["shell"], &login[..]].concat());
     let mut input = shell.stdin.take().unwrap();

@@ -3,7 +3,7 @@
 use crate::SMALL;
 use redis::Value;
 use skink_tests::cluster::{Addresses, REPLICAS, others, wait_until};
-use skink_tests::shards::{HALVES, map_entry};
+use skink_tests::shards::{assign, map_entry};
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Certificates, Cluster, RedisServer, Server, Shards, Watchdog, Wire};
 use std::fs;
@@ -42,8 +42,8 @@ fn wait_for_slots(server: &Server, expected: &[String]) {
 }
 
 /// Writes a map of shards with one server each.
-fn write_map(path: &Path, shards: &[(&str, &str, &str)]) {
-    let entries = shards.iter().map(|(name, slots, server)| map_entry(name, slots, &[server.to_string()]));
+fn write_map(path: &Path, shards: &[(&str, &str)]) {
+    let entries = shards.iter().map(|(name, server)| map_entry(name, &[server.to_string()]));
     fs::write(path, entries.collect::<String>()).unwrap();
 }
 
@@ -112,7 +112,7 @@ fn shards_follow_each_others_primaries() {
     // The map names only a replica that is then cut off, so the others are known from its reports alone.
     let old = shards.low.leader();
     let high = REPLICAS.map(|replica| shards.high.addresses().client(replica));
-    let map = map_entry("low", HALVES[0].1, &[low.client(old)]) + &map_entry("high", HALVES[1].1, &high);
+    let map = map_entry("low", &[low.client(old)]) + &map_entry("high", &high);
     fs::write(shards.map(), map).unwrap();
     let mut idle = shards.low.wire(old);
     shards.low.network().cut_off(old);
@@ -163,10 +163,13 @@ fn map_is_reloaded_and_wrong_servers_are_not_trusted() {
     let _watchdog = Watchdog::minutes(5, "map_is_reloaded_and_wrong_servers_are_not_trusted");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
     let (map, [own, hostile, unsharded]) = (folder.path().join("map"), REPLICAS.map(|it| addresses.client(it)));
-    let send_high_to = |server: &str| write_map(&map, &[("low", "0-8191", &own), ("high", "8192-16383", server)]);
-    send_high_to(&hostile);
+    let send_high_to = |server: &str| write_map(&map, &[("low", &own), ("high", server)]);
+    write_map(&map, &[("low", &own)]);
     let low = start_shard("low", &map, &own, &["--metrics-listen", &addresses.sentinel(1)]);
-    assert_eq!(slots(&low), [format!("0-8191 {own}"), format!("8192-16383 {hostile}")]);
+    assign(&own, "0-8191");
+    low.wire().exchange("GET a", "-CLUSTERDOWN Hash slot not served");
+    send_high_to(&hostile);
+    wait_for_slots(&low, &[format!("0-8191 {own}"), format!("8192-16383 {hostile}")]);
 
     let listener = TcpListener::bind(&hostile).unwrap();
     let _silent = listener.accept().unwrap();
@@ -181,8 +184,8 @@ fn map_is_reloaded_and_wrong_servers_are_not_trusted() {
 
     let _unsharded = Server::start(&[SMALL, &["--listen", &unsharded, "--redis-cluster"]].concat());
     send_high_to(&unsharded);
-    wait_for(&own, "INFO cluster", "it is not a shard");
-    fs::write(&map, "[shards.low]\nslots =").unwrap();
+    wait_for(&own, "INFO cluster", "it was started without --shard");
+    fs::write(&map, "[shards.low]\nservers =").unwrap();
     wait_for(&own, "INFO cluster", "shard_map_error:cannot use the shard map");
     assert_eq!(ask(&own, "GET a"), format!("-MOVED 15495 {unsharded}"));
     let mut metrics = Wire::connect(&addresses.sentinel(1));
@@ -191,50 +194,29 @@ fn map_is_reloaded_and_wrong_servers_are_not_trusted() {
     assert!(metrics.contains("\nskink_shard_map_stale 1\n") && metrics.contains("_unreachable{shard=\"high\"} 1\n"));
     assert!(metrics.contains("\nskink_ready 1\n") && metrics.contains("{name=\"shard_overlap\"} 0\n"));
 
-    // The map neither adds slots to a shard nor takes any away.
-    write_map(&map, &[("low", "100-16383", &own), ("high", "0-99", &unsharded)]);
-    wait_for(&own, "INFO cluster", "it belongs to shard low with slots 0-8191");
-    low.wire().exchange("GET a; SET 06S 1; CLUSTER KEYSLOT 06S", "-CLUSTERDOWN; +OK; :0");
+    // A server that the map lists under the wrong name gets no clients.
+    write_map(&map, &[("other", &own)]);
+    wait_for(&own, "INFO cluster", "it belongs to shard low");
+    low.wire().exchange("SET 06S 1; CLUSTER KEYSLOT 06S", "+OK; :0");
 }
 
 #[test]
-fn only_a_replaced_cluster_gives_its_slots_to_another_shard() {
-    let _watchdog = Watchdog::minutes(5, "only_a_replaced_cluster_gives_its_slots_to_another_shard");
+fn shard_that_does_not_run_yet_gets_no_clients() {
+    let _watchdog = Watchdog::minutes(5, "shard_that_does_not_run_yet_gets_no_clients");
     let (folder, addresses) = (tempfile::tempdir().unwrap(), Addresses::free());
-    let [old, first, second, whole] = [1, 2, 3, 4].map(|it| addresses.client(it));
-    let (old_map, map) = (folder.path().join("old"), folder.path().join("new"));
-    write_map(&old_map, &[("old", "0-16383", &old)]);
-    let mut stale = start_shard("old", &old_map, &old, &[]);
-    for path in [&old_map, &map] {
-        write_map(path, &[("first", "0-8191", &first), ("second", "8192-16383", &second)]);
-    }
-    let options = ["--listen", &whole, "--redis-cluster", "--shard-map", map.to_str().unwrap()];
-    let unsharded = Server::start(&[SMALL, &options].concat());
-
-    // An active cluster refuses the contested slots, and sends no client to its rival.
-    let mut rival = start_shard("first", &map, &first, &[]);
-    wait_for(&old, "INFO", "shard_overlap");
-    stale.kill9();
-    stale.restart();
-    stale.wire().exchange("SET b 1; SET a 1", "-CLUSTERDOWN Another shard; +OK");
-    wait_for(&whole, "INFO", "shard_overlap");
-    assert_eq!(slots(&unsharded), [format!("0-16383 {whole}")]);
-
-    // Only a reload tells a rival that was stopped for good from one that has failed.
-    rival.kill9();
-    let mut wire = unsharded.wire();
-    wire.exchange("SET b 1; SET a 1", "-CLUSTERDOWN Another shard; +OK");
-    fs::write(&map, fs::read_to_string(&map).unwrap() + "\n").unwrap();
-    wait_for(&whole, "SET b 1", "+OK");
-
-    rival.restart();
-    wait_for(&whole, "GET b", "-CLUSTERDOWN Another shard");
-    wire.exchange("SHARD RETIRE 7; GET b; SHARD REPLACE 7", "+OK; -CLUSTERDOWN; +OK");
-    wire.exchange("GET b; GET a", &format!("-MOVED 3300 {first}; -CLUSTERDOWN"));
-    assert!(ask(&whole, "INFO cluster").contains("shard_state:replaced shard_split:0000000000000007"));
-    let _second = start_shard("second", &map, &second, &[]);
-    wait_for_slots(&unsharded, &[format!("0-8191 {first}"), format!("8192-16383 {second}")]);
-    assert!(ask(&whole, "CLUSTER NODES").contains(&format!("{whole}@0 myself,master")));
+    let (map, [old, new]) = (folder.path().join("map"), [1, 2].map(|it| addresses.client(it)));
+    write_map(&map, &[("old", &old), ("new", &new)]);
+    let mut server = Server::start(&[SMALL, &["--listen", &old]].concat());
+    server.wire().exchange("MSET a 1 b 1", "+OK");
+    server.stop();
+    server.add_options(&["--shard", "old", "--shard-map", map.to_str().unwrap()]);
+    server.restart();
+    server.wire().exchange("MGET a b; SELECT 1", "*2 1 1; +OK");
+    assert_eq!(slots(&server), [format!("0-16383 {old}")]);
+    assert!(!ask(&old, "CLUSTER NODES").contains(&new));
+    let _new = start_shard("new", &map, &new, &[]);
+    wait_for(&old, "CLUSTER NODES", &format!("{new}@0 master"));
+    wait_for(&new, "GET a", &format!("-MOVED 15495 {old}"));
 }
 
 #[test]
@@ -257,7 +239,7 @@ fn polls_use_tls_and_a_user_with_one_command() {
     let authorities = [1, 2].map(|it| Certificates::for_hosts(&[&addresses.host(it)]));
     let [map, bundle, users, password] = ["map", "bundle", "users", "password"].map(|it| authorities[0].path(it));
     let cas = authorities.each_ref().map(|it| fs::read_to_string(it.path("ca.pem")).unwrap());
-    write_map(map.as_ref(), &[("low", "0-8191", &low), ("high", "8192-16383", &high)]);
+    write_map(map.as_ref(), &[("low", &low), ("high", &high)]);
     fs::write(&users, "user default off\nuser shards on >right +cluster|myshard\n").unwrap();
     fs::write(&password, "wrong\n").unwrap();
     fs::write(&bundle, &cas[0]).unwrap();

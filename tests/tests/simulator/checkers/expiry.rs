@@ -1,4 +1,4 @@
-//! C1: a minority of wrong clocks expires no key early by more than 0.25 s plus a round trip.
+//! E4: a minority of wrong clocks expires no key early by more than 0.25 s plus a round trip.
 //!
 //! A key expires early by as much as the time of its write was behind, plus as much as the time of a later command or
 //! read is ahead. The checker adds the largest of each, and so covers every TTL that any write could have set.
@@ -40,7 +40,7 @@ impl EarlyExpiry {
         let latest_ms = of_reads.chain(steps.last().map(|step| step.time_ms)).max().unwrap_or(0);
         let (behind_ms, ahead_ms) = (self.behind_ms, latest_ms.saturating_sub(right_ms));
         if behind_ms + ahead_ms > MAX_EARLY_MS {
-            return Err(format!("C1: a write was {behind_ms} ms behind, and the time is {ahead_ms} ms ahead"));
+            return Err(format!("E4: a write was {behind_ms} ms behind, and the time is {ahead_ms} ms ahead"));
         }
         Ok(())
     }

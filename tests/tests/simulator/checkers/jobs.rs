@@ -1,10 +1,9 @@
 //! Redelivery loses no job: every pushed element is received, queued or held in a delivery, and none is held in the
 //! end. A lost job never reappears, so it is enough to check the end of a run.
 
-use crate::clients::INACTIVE;
 use crate::process::QUEUE_PROXY;
 use crate::queues::QUEUES;
-use crate::reference::UNEXPIRED;
+use crate::reference::{Reference, UNEXPIRED};
 use crate::world::World;
 use bytes::Bytes;
 use skink_engine::command::family::delivery::RETURNED;
@@ -38,22 +37,37 @@ pub fn queued(model: &Model) -> Vec<Bytes> {
 }
 
 /// Returns the number of open deliveries.
-pub fn held(model: &Model) -> usize {
-    model.visible(Space::DELIVERIES, 0).count()
+pub fn held(reference: &Reference) -> usize {
+    reference.records().keys().filter(|key| key.space == Space::DELIVERIES).count()
 }
 
 /// Checks the end of a run.
 pub fn check(world: &World) -> Result<Jobs, String> {
-    let model = world.reference.model();
-    if held(model) > 0 {
-        return Err(format!("STUCK: {} deliveries are neither confirmed nor returned", held(model)));
+    check_all(&[world], world.reference.model())
+}
+
+/// Checks the end of a run in which these clusters have had the queues in turn. `model` has their final state.
+pub fn check_all(worlds: &[&World], model: &Model) -> Result<Jobs, String> {
+    let (mut jobs, mut pushed, mut accounted) = (Jobs::default(), BTreeSet::new(), BTreeSet::from_iter(queued(model)));
+    for world in worlds {
+        if held(&world.reference) > 0 {
+            return Err(format!("STUCK: {} deliveries are neither confirmed nor returned", held(&world.reference)));
+        }
+        jobs.dropped_after_incident += world.queues.dropped_after_incident;
+        accounted.extend(world.queues.received.iter().cloned());
+        count(world, &mut jobs, &mut pushed);
     }
-    let mut jobs = Jobs { dropped_after_incident: world.queues.dropped_after_incident, ..Jobs::default() };
-    let (mut pushed, mut accounted) = (BTreeSet::new(), world.queues.received.clone());
-    accounted.extend(queued(model));
+    match pushed.difference(&accounted).next() {
+        Some(job) => Err(format!("JOBS: {job:?} was pushed, but is neither received nor queued")),
+        None => Ok(jobs),
+    }
+}
+
+/// Adds what a cluster has done with jobs.
+fn count(world: &World, jobs: &mut Jobs, pushed: &mut BTreeSet<Bytes>) {
     for (number, batch) in world.batches.iter().filter(|(_, batch)| batch.proxy == QUEUE_PROXY) {
         let Some(executed) = world.reference.executed(number) else { continue };
-        for (local, reply) in batch.commands.iter().zip(&executed.replies).filter(|(_, reply)| **reply != INACTIVE) {
+        for (local, reply) in batch.commands.iter().zip(&executed.replies).filter(|(_, reply)| !reply.is_failure()) {
             match (&local.command.action, job_of(reply)) {
                 (Action::List(ListCommand::One { operation: ListOperation::Push { elements, .. }, .. }), _) => {
                     pushed.extend(elements.iter().cloned());
@@ -63,9 +77,5 @@ pub fn check(world: &World) -> Result<Jobs, String> {
                 _ => {}
             }
         }
-    }
-    match pushed.difference(&accounted).next() {
-        Some(job) => Err(format!("JOBS: {job:?} was pushed, but is neither received nor queued")),
-        None => Ok(jobs),
     }
 }

@@ -7,7 +7,8 @@
 #[cfg(test)]
 mod reference;
 
-use crate::history::{Call, Ending, State};
+use crate::history::{Call, Ending, History, State};
+use crate::operations::ACCOUNTS;
 use std::collections::HashSet;
 
 /// The result of the search.
@@ -25,6 +26,26 @@ pub enum Verdict {
 /// Maximum number of search steps.
 const MAX_STEPS: u64 = 3_000_000;
 const END: usize = usize::MAX;
+
+/// Checks the calls on every object. With an injected bug or a disabled rule, the search need not decide: an error
+/// would wrongly count as a detection.
+pub fn check_all(history: &History, must_decide: bool) -> Result<(), String> {
+    for (object, calls) in history.objects() {
+        let initial = if object == "accounts" { State::Accounts(vec![0; ACCOUNTS]) } else { State::Value(None) };
+        match check(calls, initial.clone()) {
+            Verdict::Linearizable => {}
+            Verdict::Undecided if !must_decide => {}
+            Verdict::Undecided => return Err(format!("UNDECIDED: the history of {object} has too many orders")),
+            Verdict::Wrong { explained } => {
+                let (count, first) = (calls.len(), first_unexplained(calls, &initial));
+                return Err(format!(
+                    "LINEARIZABILITY of {object}: {explained} of {count} calls linearize; first failure: {first:?}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
 
 /// The invocations and responses of calls not yet linearized, as a linked list in time order.
 struct Moments {

@@ -59,15 +59,7 @@ fn check_target(
 ) -> Result<u64, Box<dyn Error>> {
     let folder = PathBuf::from(format!("/restored-{}", (environment.random)()));
     let (scope, options) = (Scope::Until(target), RestoreOptions::default());
-    let request = Request {
-        source: root(),
-        target: &folder,
-        scope,
-        revision_steps: None,
-        clock_reset: None,
-        shard: None,
-        options,
-    };
+    let request = Request { source: root(), target: &folder, scope, revision_steps: None, clock_reset: None, options };
     let report = restore(environment, request, &Interrupt::default())?;
     if report.restored.instance <= reference.last() {
         return Err("revisions would be reused".into());
@@ -84,7 +76,10 @@ fn check_target(
     }
     let digests = model.entries().iter().map(|(key, record)| record_digest(key, record));
     let (engine, _) = Engine::open(environment.clone(), &folder, EngineOptions::default())?;
-    if engine.store().settings() != model.settings() || engine.format().version != engine.version() {
+    // Its slots may have moved since, so a restored cluster is unconfirmed.
+    let mut settings = model.settings();
+    settings.ownership = settings.ownership.restored().into();
+    if engine.store().settings() != settings || engine.format().version != engine.version() {
         return Err("the settings differ from the model's".into());
     }
     if s2::digest(&engine)?? != digests.fold(0, u64::wrapping_add) {

@@ -6,14 +6,14 @@
 //! key expired, all later reads must too. Since the log order is known, no search is needed: placing each read at its
 //! earliest valid position leaves the most freedom to later ones.
 
+use crate::oracle::Oracle;
 use crate::reference::Step;
 use skink_engine::command::Context;
 use skink_engine::command::{Command, Reply};
-use skink_engine::testing::model::{Model, agree};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A completed read. Times are logical timestamps of the history.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Read {
     pub command: Command,
     pub reply: Reply,
@@ -32,17 +32,17 @@ pub struct Heard {
 }
 
 /// The state of a pass over the log that assigns positions to reads.
-struct Walk<'h> {
+struct Walk<'h, O> {
     /// Reads that must follow a call which has no position yet, sorted by descending invocation time.
     waiting: Vec<&'h Read>,
     /// Reads that may take the current position.
     open: Vec<&'h Read>,
     /// The reply times of all calls that have no position yet.
     unplaced: BTreeSet<u64>,
-    model: Model,
+    model: O,
 }
 
-impl Walk<'_> {
+impl<O: Oracle> Walk<'_, O> {
     /// Assigns the current position to every eligible read that it explains.
     fn place(&mut self, context: Context) {
         let mut tried = 0;
@@ -52,7 +52,7 @@ impl Walk<'_> {
                 self.open.push(read);
             }
             let Some(read) = self.open.get(tried) else { return };
-            if agree(&self.model.execute(&read.command, context), &read.reply) {
+            if O::agrees(&self.model.execute(&read.command, context), &read.reply) {
                 self.unplaced.remove(&read.returned);
                 self.open.remove(tried);
             } else {
@@ -69,7 +69,7 @@ impl Walk<'_> {
 }
 
 /// Checks all reads against the log. `first` is the context for reading the initial state.
-pub fn check(heard: &Heard, steps: &[Step], model: Model, first: Context) -> Result<(), String> {
+pub fn check(heard: &Heard, steps: &[Step], model: impl Oracle, first: Context) -> Result<(), String> {
     let mut waiting: Vec<&Read> = heard.reads.iter().collect();
     waiting.sort_unstable_by_key(|read| std::cmp::Reverse(read.invoked));
     let unplaced = heard.reads.iter().map(|read| read.returned).chain(heard.answered.values().copied()).collect();
@@ -96,9 +96,10 @@ pub fn check(heard: &Heard, steps: &[Step], model: Model, first: Context) -> Res
 
 #[cfg(test)]
 mod tests {
-    use super::{Command, Context, Heard, Model, Read, Reply, Step, check};
+    use super::{Command, Context, Heard, Read, Reply, Step, check};
     use skink_engine::command::{Expiry, Put, PutMode, StringCommand};
     use skink_engine::position::{Instance, Revision};
+    use skink_engine::testing::model::Model;
 
     const FIRST: Context = Context { revision: Revision::ZERO, now_ms: 0, max_value_len: 100 };
 

@@ -11,11 +11,7 @@ use skink_engine::testing::strategies::databases;
 /// Computes the state's digest by reading every key and delivery.
 pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
     let mut sum = 0_u64;
-    let cut = engine.store().check_active().is_err().then(|| engine.store().pin(Instance::ZERO, UNEXPIRED.now_ms));
-    let read = |command: &Command| match &cut {
-        Some(cut) => cut.read(command),
-        None => engine.store().execute(command, UNEXPIRED),
-    };
+    let read = |command: &Command| engine.store().execute(command, UNEXPIRED);
     // Keys in any other database are wrong, and must show in the digest.
     let spaces = Space::databases().chain([Space::DELIVERIES]);
     for database in spaces.filter(|space| databases().contains(space) || engine.store().key_count_in(*space) > 0) {
@@ -36,7 +32,8 @@ pub fn check(
     instance: Instance,
     reference: &Reference,
 ) -> Result<Result<(), String>, Fault> {
-    let found = match digest(engine)? {
+    let found = if reference.is_of_shard() { Ok(crate::shards::log::digest(engine)?) } else { digest(engine)? };
+    let found = match found {
         Ok(found) => found,
         Err(what) => return Ok(Err(what)),
     };

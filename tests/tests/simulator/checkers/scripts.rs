@@ -6,11 +6,11 @@
 //! its client has sent before it.
 
 use crate::disk_log::Slot;
+use crate::oracle::Oracle;
 use crate::reference::Reference;
 use bytes::Bytes;
 use skink_engine::command::{Action, Command, Context, Reply, StringCommand};
 use skink_engine::position::{Instance, Revision};
-use skink_engine::testing::model::{Model, agree};
 use skink_replication::paxos::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,8 +66,8 @@ pub struct Calls {
 }
 
 #[derive(Clone)]
-struct State {
-    model: Model,
+struct State<O> {
+    model: O,
     scripts: BTreeSet<u8>,
 }
 
@@ -77,14 +77,13 @@ fn run_of(command: &Command) -> Option<usize> {
 }
 
 impl Calls {
-    /// Checks all calls against the log. `context` is that of the initial state.
-    pub fn check(&self, reference: &Reference, mut context: Context) -> Result<(), String> {
+    /// Checks all calls against the log. `model` and `context` are those of the initial state.
+    pub fn check(&self, reference: &Reference, model: impl Oracle, mut context: Context) -> Result<(), String> {
         let is_read =
             |&(number, run): &(usize, &Run)| !run.has_writes && self.calls[run.call].fate == Fate::Acknowledged(number);
         let mut reads: Vec<_> = self.runs.iter().enumerate().filter(is_read).collect();
         reads.sort_by_key(|(number, run)| std::cmp::Reverse((run.revision, *number)));
-        let (mut state, mut placed) =
-            (State { model: reference.initial_model(), scripts: BTreeSet::new() }, BTreeMap::new());
+        let (mut state, mut placed) = (State { model, scripts: BTreeSet::new() }, BTreeMap::new());
         let instances = (1..=reference.last().get()).filter_map(Instance::new);
         let headers = instances.filter(|it| matches!(reference.slot(*it), Some(Slot::Entry(Entry::Header(_)))));
         for (instance, step) in headers.zip(reference.steps()) {
@@ -116,13 +115,13 @@ impl Calls {
     }
 
     /// Repeats a run on the model, records it as that of its call, and returns the resulting state.
-    fn place(
+    fn place<O: Oracle>(
         &self,
         number: usize,
-        mut state: State,
+        mut state: State<O>,
         context: Context,
         placed: &mut BTreeMap<usize, usize>,
-    ) -> Result<State, String> {
+    ) -> Result<State<O>, String> {
         let Run { call, seen, .. } = &self.runs[number];
         let wrong = |what: &str| Err(format!("SCRIPTS: run {number} of call {call} at {} {what}", context.revision));
         if placed.insert(*call, number).is_some() {
@@ -137,11 +136,13 @@ impl Calls {
         {
             return wrong(&format!("overtakes call {previous}"));
         }
+        let (start, mut commands) = (state.model.clone(), Vec::new());
         for observation in seen {
             match observation {
                 Observation::Reply(command, reply) => {
-                    let expected = state.model.execute(command, context);
-                    if !agree(&expected, reply) {
+                    commands.push(command.clone());
+                    let expected = state.model.execute_in_call(&start, &commands, context);
+                    if !O::agrees(&expected, reply) {
                         return wrong(&format!("got {reply:?} instead of {expected:?} for {command:?}"));
                     }
                 }

@@ -1,11 +1,11 @@
 //! T4: every node has an anchor, however reaping is lost or repeated. Each replica must also have as many nodes and
 //! anchors as executing the log on a map gives, because the model has none.
 
-use crate::plan::{FIRST_VERSION, MAX_VALUE_LEN};
+use crate::plan::MAX_VALUE_LEN;
+use crate::shards::log::initial_state;
 use crate::world::World;
 use skink_engine::command::{Action, Context, Effect};
 use skink_engine::key::{KeyBuf, Space, ValueType};
-use skink_engine::testing::state::MapState;
 
 /// The bytes of a tree id, with which a node's name begins.
 const TREE_ID_LEN: usize = 12;
@@ -23,7 +23,7 @@ pub struct Trees {
 
 /// Checks the end of a run.
 pub fn check(world: &World) -> Result<Trees, String> {
-    let (mut state, mut trees) = (MapState::at(FIRST_VERSION), Trees::default());
+    let (mut state, mut trees) = (initial_state(&world.plan), Trees::default());
     for step in world.reference.steps() {
         for (command, revision) in &step.writes {
             let context = Context { revision: *revision, now_ms: step.time_ms, max_value_len: MAX_VALUE_LEN as usize };

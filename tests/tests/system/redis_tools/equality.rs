@@ -381,19 +381,8 @@ fn every_shared_command_is_compared() {
     let server = Server::start(&[]);
     let all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut server.connect()).unwrap();
     // Skip Skink's own commands, those that describe the server, QUIT, and those that Redis 7.2 lacks.
-    let left_out = [
-        "create",
-        "read",
-        "update",
-        "delete",
-        "statement",
-        "checkpoint",
-        "replica",
-        "upgrade",
-        "shard",
-        "delex",
-        "cluster",
-    ];
+    let left_out =
+        ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "upgrade", "delex", "cluster"];
     let left_out = [
         &left_out[..],
         &["delifeq", "asking"],

@@ -131,6 +131,11 @@ impl Tree {
 }
 
 impl OpenTree<'_> {
+    /// Fails if the tree is resident, so that the command is evaluated again with a private copy.
+    pub(in crate::command) fn require_private(&self) -> Evaluated<()> {
+        if matches!(self, OpenTree::Resident(_)) { Err(self.needs_private_copy().into()) } else { Ok(()) }
+    }
+
     /// Ends the command's use of the tree, and keeps its changes. An empty collection is deleted, unless it is a stream.
     #[inline]
     pub(in crate::command) fn save(self, cx: &mut Evaluation<'_>) -> Evaluated<()> {
@@ -147,9 +152,7 @@ impl OpenTree<'_> {
     ) -> Evaluated<()> {
         if field_expiry != self.summary.field_expiry {
             // W1: scans and the search for expired keys read these times from the stored head.
-            if matches!(self, OpenTree::Resident(_)) {
-                return Err(self.needs_private_copy().into());
-            }
+            self.require_private()?;
             self.summary.field_expiry = field_expiry;
         }
         self.save_counting(cx, elements)

@@ -1,6 +1,7 @@
 //! Tests of the tree: its records after random histories, and the records that single commands read and write.
 
 use super::{CheckError, Head, NodeId, check_collection, max_record_value_len};
+use crate::command::Ownership;
 use crate::command::family::collection::Indexes;
 use crate::command::family::hash::{HashOperation, Parts};
 use crate::command::family::list::{ListOperation, Side};
@@ -22,6 +23,7 @@ use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::sample::{Index, select};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 const MAX_VALUE_LEN: usize = 1 << 20;
 
@@ -31,6 +33,10 @@ struct Recorded<'a>(&'a MapState, RefCell<BTreeSet<KeyBuf>>);
 impl View for Recorded<'_> {
     fn settings(&self) -> EvaluationSettings {
         self.0.settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.0.shard()
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {

@@ -3,11 +3,13 @@
 use super::{KeyTable, Slot, Version};
 use crate::command::evaluation::tree::Loan;
 use crate::command::evaluation::view::{Stored, View, Walk};
+use crate::command::ownership::Ownership;
 use crate::command::range::{Order, Range};
 use crate::command::settings::EvaluationSettings;
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, Space};
 use std::ops::RangeBounds;
+use std::sync::Arc;
 
 /// The state as one command sees it. Each dirty tree that the command can reach must be among its loans.
 struct Overlay<'a> {
@@ -80,6 +82,10 @@ impl View for Overlay<'_> {
     #[inline]
     fn settings(&self) -> EvaluationSettings {
         self.base.settings()
+    }
+
+    fn shard(&self) -> Option<Arc<Ownership>> {
+        self.base.shard()
     }
 
     fn note_expired(&self, key: Key<'_>) {

@@ -43,8 +43,8 @@ pub(super) fn execute(
     interrupt: &Interrupt,
 ) -> Result<(), Fault> {
     let store = engine.store();
-    // The refusal of a data request depends on no record.
-    if !ledger.has_had_losses() || store.check_active().is_err() && command.is_data_request() {
+    // The refusal of a slot depends on no record.
+    if !ledger.has_had_losses() || store.check_served(&store.plan(command.clone())).is_err() {
         return store.execute(command, context).map(drop);
     }
     if command.is_read_only() {

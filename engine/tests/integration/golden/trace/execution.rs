@@ -68,7 +68,7 @@ impl Execution {
             max_value_len: MAX_VALUE_LEN as u32,
             identity,
             version: ClusterVersion::NEWEST,
-            slots: None,
+            is_shard: false,
         };
         let (engine, _) = Engine::open(Environment::real(), &folder.path().join("data"), options).unwrap();
         let context = Context { revision: first_revision, now_ms: 0, max_value_len: MAX_VALUE_LEN };

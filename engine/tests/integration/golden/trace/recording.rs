@@ -94,7 +94,7 @@ pub fn record() -> Vec<History> {
     add("long keys", high, &long_values::long_keys);
     add("portions", high, &long_values::portions);
     add("polls", high, &long_values::polls);
-    add("splits", high, &long_values::splits);
+    add("moves", high, &long_values::moves);
     histories
 }
 

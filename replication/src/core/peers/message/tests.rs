@@ -20,7 +20,7 @@ use crate::types::header::{BatchId, Content, Header};
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
 use proptest::prelude::*;
-use skink_engine::command::{Action, Settings, ShardChange, ShardState, SplitId, SplitStep};
+use skink_engine::command::{Ownership, Settings};
 use skink_engine::engine::Headroom;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{FileId, Generation};
@@ -135,9 +135,8 @@ fn samples() -> Vec<PeerMessage> {
     });
     let copies = [SegmentCopy::Ask { instance, segment, offset }, SegmentCopy::Answer { instance, segment, part }];
     samples.extend(copies.map(PeerMessage::SegmentCopy));
-    let cancel = Action::ChangeShard(ShardChange { step: SplitStep::Cancel, split: SplitId(7), last_ended: None });
-    let cancelled = Settings::at(ClusterVersion::NEWEST).after(&cancel).unwrap();
-    let settings = Settings { shard_state: ShardState::Retired(SplitId(300)), ..cancelled };
+    let ownership = Ownership::of_shard("0-5,300".parse().unwrap()).into();
+    let settings = Settings { ownership, ..Settings::at(ClusterVersion::NEWEST) };
     samples.push(offer(settings).into());
     samples
 }

@@ -74,12 +74,50 @@ function showReplicas({ replica, replicas, alarms }) {
   fill("replicas", replicas.map(row));
 }
 
+/** Returns a shard's state and its color. */
+function shardState({ unreachable, restored, slot_count }) {
+  if (unreachable) return ["unreachable", "bad"];
+  if (restored) return ["restored, waiting", "bad"];
+  return slot_count ? ["serving", "good"] : ["no slots", "dim"];
+}
+
+function describeMove({ activity, progress, failed_move: failed }) {
+  const copied = progress ? `: ${count(progress.keys)} keys, ${bytes(progress.bytes)}` : "";
+  if (activity) return element("span", "blue", activity + copied);
+  if (!failed) return element("span", "dim", "none");
+  return element("span", "busy", `moving slots ${failed.slots} to shard ${failed.to} failed: ${failed.reason}`);
+}
+
+function showShards(shards) {
+  const row = (it, index) => element("tr", "",
+    cell("", it.name, element("span", "dim", index ? "" : " (this one)")),
+    cell("", pill(...shardState(it))),
+    cell("list", it.slots.replaceAll(",", ", ") || "none"),
+    cell("list dim", it.servers.join(", ")),
+    cell("detail", describeMove(it)));
+  byId("sharding").hidden = !shards.length;
+  fill("shards", shards.map(row));
+}
+
+function shardNotices({ shards, unassigned, step_error, map_error }) {
+  return [
+    unassigned && ["bad", `No shard owns slots ${unassigned}.`,
+      "Requests for them fail. Restore the shard that had them, or give them an empty owner with skink slots assign."],
+    ...shards.map(({ name, unreachable, restored }) => unreachable
+      ? ["bad", `Shard ${name} is unreachable.`, "Run skink status to see why."]
+      : restored && ["bad", `Shard ${name} was restored.`, "It serves nothing until all other shards have answered."]),
+    step_error && ["bad", "This shard's slots cannot change:", `${step_error}.`],
+    map_error && ["busy", "The shard map is not in use:", `${map_error}.`],
+  ].filter(Boolean);
+}
+
 const describeRepair = ({ kind, file, finished }) => `${file} (${kind} ${finished ? "repaired" : "under repair"})`;
 
 /** Shows the signs of trouble and the alarms. Returns the color of the worst, if there is any. */
-function showTrouble({ recent, alarms, repairs, cluster_version, max_cluster_version, deliveries_open }) {
+function showTrouble({ recent, alarms, repairs, cluster_version, max_cluster_version, deliveries_open, sharding }) {
   const notices = alarms.map(({ replica, alarm, detail, action }) =>
     ["bad", `Replica ${replica}, ${alarm}:`, `${detail}. To fix it, ${action}.`]);
+  if (sharding) notices.push(...shardNotices(sharding));
   const sign = (name, value, color, advice) => {
     if (color) notices.push([color, `${name}: ${value}.`, advice]);
     return fact(name, value, color || "");
@@ -147,10 +185,14 @@ async function pollStatus() {
   const state = status.replicas.find((it) => it.replica === status.replica)?.state ?? "removed";
   document.body.classList.remove("offline");
   const trouble = showTrouble(status);
-  const summary = trouble ? `${state}, needs attention` : state;
-  document.title = `Skink replica ${status.replica}: ${summary}`;
-  fill("name", [`replica ${status.replica}`]);
-  showState(summary, state in STATE_COLORS ? trouble ?? STATE_COLORS[state] : "bad");
+  const shards = status.sharding?.shards ?? [];
+  // A healthy replica serves only what its shard does.
+  const [label, color] = state === "serving" && shards.length ? shardState(shards[0]) : [state, STATE_COLORS[state]];
+  const summary = trouble ? `${label}, needs attention` : label;
+  const name = `${shards.length ? `shard ${shards[0].name}, ` : ""}replica ${status.replica}`;
+  document.title = `Skink ${name}: ${summary}`;
+  fill("name", [name]);
+  showState(summary, color ? trouble ?? color : "bad");
   fill("totals", [
     fact("Keys", count(status.keys)),
     fact("Data", bytes(status.live_bytes)),
@@ -158,6 +200,7 @@ async function pollStatus() {
     fact("Uptime", duration(status.uptime_seconds * 1e3)),
     fact("Version", status.version),
   ]);
+  showShards(shards);
   showReplicas(status);
   showRecovery(status.recovery);
   showSegments(status.segments);

@@ -3,7 +3,7 @@
 //! An unanswered write may have been executed. The client resends it to the next replica until it is acknowledged, and
 //! then retires the key; the ledger module explains why.
 //!
-//! Each shard has its own load. A client finds the shard of its keys by following `MOVED` from another one.
+//! Each shard has its own load. All clients start at the first shard, and follow `MOVED` when their slots move.
 
 use super::members::{MEMBERS, Members, TIMEOUTS};
 use super::pace::Pace;

@@ -28,7 +28,7 @@ const PORTS_PER_CLUSTER: usize = 4 * MEMBERS;
 pub struct Members {
     /// The shard's name, or empty if the cluster is not a shard.
     pub shard: String,
-    /// The slots of its keys.
+    /// The slots that it has once they have moved.
     pub slots: SlotSet,
     members: Vec<Member>,
 }
@@ -55,15 +55,15 @@ impl Members {
     pub fn start_all(folder: &Path, shards: Option<u16>, options: &[String]) -> Result<Vec<Members>, DemoError> {
         let ports = free_ports(PORTS_PER_CLUSTER * usize::from(shards.unwrap_or(1)))?;
         let Some(count) = shards.map(u32::from) else {
-            return Ok(vec![Members::start(folder, String::new(), SlotSet::ALL, &ports, options)?]);
+            return Ok(vec![Members::start(folder, String::new(), SlotSet::all(), &ports, options)?]);
         };
         let first_slot = |index| index * u32::from(Slot::COUNT) / count;
         let shards = ('a'..).zip(0..count).zip(ports.chunks(PORTS_PER_CLUSTER)).map(|((name, index), ports)| {
             (name.to_string(), format!("{}-{}", first_slot(index), first_slot(index + 1) - 1), ports)
         });
-        let entries = shards.clone().map(|(name, slots, ports)| {
+        let entries = shards.clone().map(|(name, _, ports)| {
             let servers = Vec::from_iter(ports[..MEMBERS].iter().map(|port| format!("127.0.0.1:{port}")));
-            format!("[shards.{name}]\nslots = {slots:?}\nservers = {servers:?}\n")
+            format!("[shards.{name}]\nservers = {servers:?}\n")
         });
         let map = folder.join("shards.toml");
         std::fs::write(&map, String::from_iter(entries)).map_err(DemoError::Map)?;

@@ -1,10 +1,11 @@
-//! Histories for long strings, elements and keys, and for polls and splits.
+//! Histories for long strings, elements and keys, and for polls and moves of slots.
 
 use super::{KEY, MAX_VALUE_LEN, Recorder, STREAM_MS, TYPES, copy, delete, insert, long, reap_orphans, transaction};
 use bytes::Bytes;
 use skink_engine::command::family::hash::HashOperation;
 use skink_engine::command::family::keyspace::ExpiryRule;
 use skink_engine::command::family::list::{ListOperation, Side};
+use skink_engine::command::family::migration::{KeyChange, Page};
 use skink_engine::command::family::set::SetOperation;
 use skink_engine::command::family::sorted_set::SortedSetOperation;
 use skink_engine::command::family::stream::{
@@ -12,11 +13,13 @@ use skink_engine::command::family::stream::{
     Trim,
 };
 use skink_engine::command::{
-    Action, Command, CommandError, ENTRY_MARGIN, Expiry, HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order,
-    Put, PutMode, Reply, SetCommand, ShardChange, SortedSetCommand, SplitId, SplitStep, StreamCommand, StringCommand,
-    Transaction,
+    Command, CommandError, ENTRY_MARGIN, Expiry, HashCommand, KeyspaceCommand, ListCommand, MAX_KEY_LEN, Order, Put,
+    PutMode, Reply, SetCommand, SortedSetCommand, StreamCommand, StringCommand, Transaction,
 };
+use skink_engine::command::{DatabaseCommand, Handover, Move, OwnershipChange, Step};
+use skink_engine::key::slot::{Slot, SlotSet};
 use skink_engine::key::{Space, ValueType};
+use skink_engine::position::Revision;
 use skink_engine::testing::strategies;
 
 const CHUNK_LEN: usize = 4096;
@@ -211,30 +214,32 @@ pub(super) fn polls(recorder: &mut Recorder<'_>) {
     }
 }
 
-/// Tries every step of a split in each state that the log can reach, and other commands after each step.
-pub(super) fn splits(recorder: &mut Recorder<'_>) {
-    let change = |step, split, last_ended: Option<u64>| {
-        Action::ChangeShard(ShardChange { step, split: SplitId(split), last_ended: last_ended.map(SplitId) })
-    };
-    // More splits than a cluster remembers.
-    for split in 1..=10 {
-        recorder.run(change(SplitStep::Cancel, split, None));
-    }
-    for (step, split, last_ended, fails, is_active) in [
-        (SplitStep::Retire, 3, Some(10), true, true),
-        (SplitStep::Retire, 2, Some(9), true, true),
-        (SplitStep::Replace, 2, None, true, true),
-        (SplitStep::Retire, 2, Some(10), false, false),
-        (SplitStep::Activate, 2, None, true, false),
-        (SplitStep::Cancel, 11, None, true, false),
-        (SplitStep::Cancel, 2, None, false, true),
-        (SplitStep::Retire, 11, Some(2), false, false),
-        (SplitStep::Replace, 11, None, false, false),
-        (SplitStep::Replace, 11, None, false, false),
-        (SplitStep::Cancel, 11, None, true, false),
-    ] {
-        assert_eq!(recorder.run(change(step, split, last_ended)).is_failure(), fails);
-        assert_eq!(recorder.run(append(1)) != Reply::Failed(CommandError::Inactive), is_active);
+/// Moves all slots away and back, and tries other commands after each step.
+pub(super) fn moves(recorder: &mut Recorder<'_>) {
+    let moving = Move { slots: SlotSet::all(), peer: "b".into(), peer_cluster: 1, peer_steps: 0 };
+    let handover = Handover { time_ms: 0, revision: Revision::from_raw(1 << 40) };
+    let steps = [
+        (Step::Export(moving.clone()), true),
+        (Step::Freeze, false),
+        (Step::Abort("reason".into()), true),
+        (Step::Export(moving.clone()), true),
+        (Step::Freeze, false),
+        (Step::Release { compared_at_ms: 0 }, false),
+        (Step::Finish, false),
+        (Step::Purged, false),
+        (Step::Import(moving), false),
+        (Step::Own(handover), true),
+    ];
+    recorder.run(DatabaseCommand::FlushAll);
+    for (after_steps, (step, is_served)) in (0..).zip(steps) {
+        let change = OwnershipChange { after_steps, seen_steps: 0, step };
+        assert!(!recorder.run(change.clone()).is_failure() && recorder.run(change).is_failure());
+        assert_eq!(recorder.run(append(1)) != Reply::Failed(CommandError::NotServed(Slot::of(&KEY))), is_served);
+        let string = KeyChange::String { value: "imported".into(), expires_at_ms: 0 };
+        for change in [KeyChange::Delete, string] {
+            recorder.run(Page { steps: after_steps + 1, keys: vec![KEY], changes: vec![change] });
+        }
+        recorder.run(StringCommand::Read { key: KEY });
         recorder.run(KeyspaceCommand::Sweep { keys: vec![KEY] });
         recorder.run(Transaction::of(vec![append(1)]));
     }

@@ -1,0 +1,217 @@
+//! Starts the moves that bring slots to one shard, watches them, and repeats those that fail.
+
+use super::plan::{self, Next};
+use super::{SlotsError, bounds, change, position};
+use crate::client::Client;
+use crate::client::deployment::{self, ShardLink};
+use crate::client::info::Info;
+use crate::terminal::numbers::thousands;
+use skink_engine::command::Activity;
+use skink_engine::key::slot::SlotSet;
+use skink_replication::moves::{CANCELLED, Progress};
+use skink_server::ShardReport;
+use std::time::{Duration, Instant};
+
+/// A move that is aborted this many times is not started again.
+const MAX_ABORTS: u32 = 4;
+/// How long a shard that is needed may fail without interruption. It covers an election and a restart.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The state of the moves.
+pub enum Update {
+    /// The target owns all of the slots.
+    Done,
+    /// They need more time.
+    Working {
+        /// A sentence that says what is happening.
+        activity: String,
+        /// What the running move has copied, if that is known.
+        progress: Option<Progress>,
+    },
+}
+
+/// A shard, and what it has said.
+struct Watched {
+    link: ShardLink,
+    /// Its latest report, which stays in use while it does not answer.
+    report: Option<ShardReport>,
+    /// Why the last poll has failed.
+    error: Option<String>,
+}
+
+impl Watched {
+    fn refresh(&mut self) {
+        let version = |report: &ShardReport| (report.cluster, report.ownership.steps);
+        let result = self.link.report();
+        self.error = result.as_ref().err().cloned();
+        let Ok(report) = result else { return };
+        // After a failover, another replica may be behind.
+        if self
+            .report
+            .as_ref()
+            .is_none_or(|known| known.cluster != report.cluster || version(known) <= version(&report))
+        {
+            self.report = Some(report);
+        }
+    }
+
+    /// Returns why it makes no progress, if it does not.
+    fn problem(&mut self) -> Option<String> {
+        self.error.clone().or_else(|| self.link.step_error().map(|error| format!("shard {}: {error}", self.link.name)))
+    }
+
+    fn activity(&self) -> String {
+        let name = &self.link.name;
+        match self.report.as_ref().map(|report| &report.ownership) {
+            Some(it) if it.is_unconfirmed => format!("shard {name} was restored, and is asking the other shards"),
+            Some(it) if self.error.is_none() && it.activity != Activity::Idle => {
+                format!("shard {name} is {}", it.activity)
+            }
+            _ => format!("waiting for shard {name}"),
+        }
+    }
+}
+
+/// Brings slots to a shard, one source at a time.
+pub struct Mover {
+    /// The target is last, so that it is asked last: slots that a source has given up are then seen there.
+    shards: Vec<Watched>,
+    slots: SlotSet,
+    /// The source of the move that was last started or followed, and a number of steps that precedes its end.
+    running: Option<(usize, u64)>,
+    aborts: u32,
+    has_checked_source: bool,
+    /// Since when every poll has found a problem.
+    failing_since: Option<Instant>,
+}
+
+impl Mover {
+    /// Prepares to move `slots` to the shard named `target`.
+    ///
+    /// # Errors
+    /// Fails if there is no such shard.
+    pub fn new(mut shards: Vec<ShardLink>, slots: SlotSet, target: &str) -> Result<Mover, SlotsError> {
+        let target = position(&shards, target)?;
+        shards[target..].rotate_left(1);
+        let shards = shards.into_iter().map(|link| Watched { link, report: None, error: None }).collect();
+        Ok(Mover { shards, slots, running: None, aborts: 0, has_checked_source: false, failing_since: None })
+    }
+
+    /// Asks all shards, and starts a move if one is due. Call it until it returns [`Update::Done`].
+    ///
+    /// # Errors
+    /// Fails if a move is refused, cancelled or aborted too often, or if a shard keeps failing.
+    pub fn poll(&mut self, warn: &dyn Fn(&str)) -> Result<Update, SlotsError> {
+        self.shards.iter_mut().for_each(Watched::refresh);
+        let target = self.shards.len() - 1;
+        let known = self.shards.iter().map(|it| (it.link.name.as_str(), it.report.as_ref().map(|it| &*it.ownership)));
+        let (shard, problem) = match plan::next(&Vec::from_iter(known), &self.slots, target) {
+            Next::Done => return Ok(Update::Done),
+            Next::Unassigned(slots) => {
+                let name = &self.shards[target].link.name;
+                return Err(SlotsError::Refused(format!(
+                    "no shard owns slots {slots}; restore the shard that had them, or give them an empty owner with \
+                     `skink slots assign {slots} --to {name}`"
+                )));
+            }
+            Next::Start(source, slots) => match self.start(source, &slots, warn) {
+                Err(SlotsError::Unavailable(problem)) => (source, Some(problem)),
+                started => started.map(|()| (source, None))?,
+            },
+            Next::Follow(source) => {
+                self.running = self.shards[source].report.as_ref().map(|it| (source, it.ownership.steps));
+                (source, self.shards[source].problem())
+            }
+            Next::Await(shard) => (shard, self.shards[shard].problem().or_else(|| self.problem_of_source(shard))),
+        };
+        match problem {
+            None => self.failing_since = None,
+            Some(problem) if self.failing_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE => {
+                return Err(SlotsError::Unavailable(format!("{problem}; once that is fixed, run this command again")));
+            }
+            Some(_) => {}
+        }
+        let shard = &self.shards[shard];
+        Ok(Update::Working { activity: shard.activity(), progress: shard.report.as_ref().and_then(|it| it.progress) })
+    }
+
+    /// Returns why the source of a shard's import does not end it, if that is so.
+    fn problem_of_source(&mut self, target: usize) -> Option<String> {
+        let (name, ownership) = (self.shards[target].link.name.clone(), self.shards[target].report.clone()?.ownership);
+        let Activity::Import(moving, _) = &ownership.activity else { return None };
+        let is_source = |it: &&mut Watched| {
+            it.link.name == moving.peer && it.report.as_ref().is_none_or(|report| report.cluster == moving.peer_cluster)
+        };
+        match self.shards.iter_mut().find(is_source) {
+            Some(source) => source.problem(),
+            None => Some(format!(
+                "shard {name} is {}, which has been lost; restore it, or assign its slots with `skink slots assign`",
+                ownership.activity
+            )),
+        }
+    }
+
+    fn start(&mut self, source: usize, slots: &SlotSet, warn: &dyn Fn(&str)) -> Result<(), SlotsError> {
+        let target = self.shards.last().map(|it| it.link.name.clone()).unwrap_or_default();
+        let shard = &mut self.shards[source];
+        let (Some(ShardReport { ownership, .. }), None) = (&shard.report, &shard.error) else {
+            return Err(SlotsError::Unavailable(shard.error.clone().unwrap_or_default()));
+        };
+        match self.running.filter(|(running, _)| *running == source) {
+            // This replica has not executed the start yet.
+            Some((_, steps)) if steps >= ownership.steps => return Ok(()),
+            Some(_) if let Some(reason) = ownership.last_move.as_ref().and_then(|ended| ended.failure.as_ref()) => {
+                self.aborts += 1;
+                let outcome =
+                    format!("the move was aborted, and shard {} keeps slots {slots}: {reason}", shard.link.name);
+                if reason == CANCELLED || self.aborts == MAX_ABORTS {
+                    return Err(SlotsError::Refused(outcome));
+                }
+                warn(&format!("{outcome}; starting it again"));
+            }
+            _ => {}
+        }
+        self.running = None;
+        if !ownership.is_shard() && !std::mem::replace(&mut self.has_checked_source, true) {
+            check_unsharded(&shard.link, warn)?;
+        }
+        change(&mut shard.link, &format!("MIGRATESLOTS SLOTSRANGE {} NODE {target}", bounds(slots)))?;
+        self.running = Some((source, ownership.steps));
+        shard.refresh();
+        Ok(())
+    }
+}
+
+/// Checks the servers of a cluster that its first move turns into a shard, and warns of requests that it will refuse.
+fn check_unsharded(shard: &ShardLink, warn: &dyn Fn(&str)) -> Result<(), SlotsError> {
+    let (mut counts, mut seen) = ([0_u64; 2], Vec::new());
+    for (address, access) in shard.connector.servers() {
+        let connected = Client::connect_as(access, address, deployment::TIMEOUTS).map_err(|error| error.to_string());
+        let info = match connected.and_then(|mut client| Info::ask(&mut client)) {
+            Ok(info) => info,
+            Err(error) => {
+                warn(&format!("cannot ask {address} for requests that a shard would refuse: {error}"));
+                continue;
+            }
+        };
+        if info.field("shard_name").is_none() {
+            return Err(SlotsError::NotAShard(address.clone()));
+        }
+        // A server may be listed under two addresses.
+        if !seen.contains(&info.field("replica_id")) {
+            seen.push(info.field("replica_id"));
+            for (count, name) in counts.iter_mut().zip(["would_refuse_cross_slot", "would_refuse_database"]) {
+                *count = count.saturating_add(info.field(name).and_then(|it| it.parse().ok()).unwrap_or(0));
+            }
+        }
+    }
+    if counts != [0, 0] {
+        let ([cross_slot, database], name) = (counts.map(thousands), &shard.name);
+        warn(&format!(
+            "from now on, shard {name} refuses requests that its servers have accepted since they started: \
+             {cross_slot} with keys of several slots (would_refuse_cross_slot), and {database} for databases other \
+             than 0 (would_refuse_database)"
+        ));
+    }
+    Ok(())
+}

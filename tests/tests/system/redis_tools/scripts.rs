@@ -148,7 +148,9 @@ fn scripts_may_call_what_redis_allows() {
         words.resize(spec.arity.unsigned_abs() as usize, "0");
         let reply = ours.say(&format!("EVAL return(redis.pcall(unpack(ARGV))) 0 {}", words.join(" ")));
         let is_refused = reply.contains("not allowed from script");
-        assert_eq!(is_refused, flags.contains("+noscript"), "{}: {reply:.200}", spec.name);
+        // Assigning slots asks other shards and changes the settings, which a script's transaction cannot contain.
+        let assigns_slots = spec.name.starts_with("cluster|addslots");
+        assert_eq!(is_refused, flags.contains("+noscript") || assigns_slots, "{}: {reply:.200}", spec.name);
     }
     // Redis has `register_function` only while it loads a library. In Skink, it raises an error at other times.
     let api = "local t = {} for name in pairs(redis) do if name ~= 'register_function' then t[#t + 1] = name end end \

@@ -151,6 +151,9 @@ impl Backlog {
     }
 
     /// Answers a fetch. Every message up to the instance `released` must have been pushed or lost.
+    ///
+    /// Later messages are left for the next fetch, because their instance may be incomplete. A position inside an
+    /// instance would look like a gap after a restart, even if no further message followed it.
     pub(super) fn page(&self, fetch: &Fetch, released: Instance, now: Instant) -> Page {
         let ((first, gap), mut messages, mut bytes) = (self.find(fetch.start, now), Vec::new(), 0);
         let mut end = match fetch.start {
@@ -158,7 +161,7 @@ impl Backlog {
             _ => self.lost.0,
         };
         end = first.checked_sub(1).map_or(end, |before| end.max(self.entries[before].position));
-        let mut rest = self.entries.range(first..).peekable();
+        let mut rest = self.entries.range(first..).take_while(|entry| entry.position.instance <= released).peekable();
         while let Some(Entry { position, arrived, message }) = rest.next_if(|_| bytes < MAX_PAGE_BYTES) {
             (end, bytes) = (*position, bytes + message.size());
             if fetch.filter.passes(&message.channel) {
@@ -211,6 +214,16 @@ mod tests {
         assert_eq!(fetch(&second, start, 4, now), "cd");
         assert!(!second.has_news(*start, now));
         assert_eq!(fetch(&first, start, 3, now), "");
+    }
+
+    #[test]
+    fn restart_is_no_gap_for_a_fetch_that_ran_during_a_release() {
+        let (now, start) = (Instant::now(), &mut Start::Within(SECOND));
+        let mut backlog = Backlog::new(CLUSTER, 1 << 30, at(0), at(0));
+        push(&mut backlog, &[(2, "a")], 1, now);
+        let mut released = [1, 2].into_iter();
+        while fetch(&backlog, start, released.next().unwrap(), now) != "a" {}
+        assert_eq!(fetch(&Backlog::new(CLUSTER, 1 << 30, at(2), at(2)), start, 2, now), "");
     }
 
     #[test]

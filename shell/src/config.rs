@@ -2,5 +2,6 @@
 
 pub(crate) mod cli;
 pub(crate) mod environment;
+mod overview;
 pub(crate) mod point_in_time;
 pub(crate) mod settings;

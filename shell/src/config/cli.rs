@@ -3,8 +3,8 @@
 use crate::certs::CertsArguments;
 use crate::client::{AccessArguments, ConnectArguments, DEFAULT_ADDRESS, RedisUrl, ServerList};
 use crate::config::environment::{self, Variables};
-use crate::config::point_in_time;
 use crate::config::settings::{NO_SECRET, NewMember, Parallelizer, Recovery, Settings};
+use crate::config::{overview, point_in_time};
 use crate::dump::Format;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -28,7 +28,7 @@ pub struct Cli {
 
 /// Returns the command line's definition, with its environment variables.
 pub fn definition() -> clap::Command {
-    let command = environment::bind(Cli::command());
+    let command = overview::add(environment::bind(Cli::command()));
     // Only a package build sets the commit, so that a new commit causes no rebuild during development.
     match option_env!("SKINK_BUILD_COMMIT") {
         Some(commit) => command.version(&*format!("{} ({commit})", env!("CARGO_PKG_VERSION")).leak()),
@@ -56,17 +56,19 @@ pub enum Command {
     Verify(VerifyArguments),
     /// Inspect the contents of a data directory.
     Inspect(InspectArguments),
-    /// Copy the data of a running cluster, or of all shards, into a folder of verified, incremental backups.
+    /// Add a verified, incremental backup of a cluster or of all shards to a folder.
     Backup(BackupArguments),
-    /// Create a data directory from a backup or a surviving replica, or as it was at a point in time.
+    /// Create a data directory from a backup, a surviving replica or a point in time.
     Restore(RestoreArguments),
-    /// Write the keys of all databases, or of the one in the URL, from one consistent state, as JSON lines, CSV or
-    /// Redis commands.
+    /// Write the keys of one consistent state as JSON lines, CSV or Redis commands.
+    ///
+    /// It writes the keys of all databases, or of the one in the URL.
     Export(ExportArguments),
-    /// Load keys from JSON lines, CSV or an RDB file, after checking the whole input, or copy them from a running Redis
-    /// or Valkey.
+    /// Load keys from JSON lines, CSV, an RDB file, or a running Redis or Valkey.
+    ///
+    /// A file is checked as a whole before any key is written.
     Import(ImportArguments),
-    /// Show the state of each replica, in all shards, and any active alarms.
+    /// Show the health, the last backup, and each replica's disk, memory and load.
     Status(StatusArguments),
     /// Add, remove or replace a replica of a cluster.
     Replica(ReplicaArguments),
@@ -76,7 +78,7 @@ pub enum Command {
     Slots(SlotsArguments),
     /// Create a CA, and TLS certificates for replicas, servers and clients.
     Certs(CertsArguments),
-    /// Run three replicas under load, kill two in turn, corrupt one, and check that no write is lost.
+    /// Kill and corrupt three replicas under load, and check that no write is lost.
     Demo(DemoArguments),
     /// Print a completion script for a command shell.
     Completions {

@@ -48,12 +48,19 @@ fn help_fits_100_columns() {
     while let Some(command) = commands.pop() {
         let [short, long] = ["-h", "--help"].map(|flag| run(command.split_whitespace().chain([flag])).text);
         assert!(short.contains("Options:") && long.contains("Options:"), "skink{command}: {short}{long}");
-        assert!(!command.is_empty() || short.contains("\nCommands:\n  "), "{short}");
+        assert!(
+            !command.is_empty() || short.contains("\nGet started:\n  demo ") && short.contains("\nExamples:\n"),
+            "{short}"
+        );
         for line in short.lines().chain(long.lines()) {
             assert!(line.chars().count() <= 100, "skink{command}: {line}");
         }
-        let listed = short.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-        let names = listed.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
+        // The lists of commands are between the usage and the options.
+        let lists = short.split("\n\n").filter(|part| part.starts_with("Commands:") || command.is_empty());
+        let listed = lists.take_while(|part| !part.starts_with("Options:")).flat_map(|part| part.lines().skip(1));
+        let names = listed
+            .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
+            .filter_map(|line| line.split_whitespace().next());
         commands.extend(names.filter(|name| *name != "help").map(|name| format!("{command} {name}")));
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod counters;
 pub(crate) mod feed;
 pub(crate) mod health;
 pub(crate) mod pubsub;
+pub(crate) mod reports;
 pub(crate) mod samples;
 pub(crate) mod scripts;
 pub(crate) mod slow_log;

@@ -102,10 +102,15 @@ impl History {
         self.state.lock().events.latest_time_ms(kind)
     }
 
+    /// Returns whether the stored events have been read.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.state.lock().phase != Phase::Loading
+    }
+
     /// Waits until the stored events have been read. Returns `false` on a timeout.
     pub(crate) async fn loaded(&self) -> bool {
         let began = Instant::now();
-        while self.state.lock().phase == Phase::Loading {
+        while !self.is_loaded() {
             if began.elapsed() > DISK_TIMEOUT {
                 return false;
             }

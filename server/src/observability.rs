@@ -7,3 +7,5 @@ pub(crate) mod info;
 mod metrics;
 mod process;
 pub(crate) mod queries;
+pub(crate) mod queues;
+pub(crate) mod vitals;

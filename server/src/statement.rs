@@ -19,7 +19,7 @@
 //! READ name, age FROM 'user:1';   DELETE age FROM 'user:1' [IF REVISION = 42];
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
-//! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG | HISTORY [LIMIT 10];
+//! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG | QUEUES | HISTORY [LIMIT 10];
 //! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';   COMPACT;
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
@@ -183,6 +183,8 @@ pub enum ShowTopic {
     SlowLog,
     /// The statistics of the scripts that this replica has run.
     Scripts,
+    /// The queues of the job libraries.
+    Queues,
     /// The event history, newest first.
     History {
         /// The maximum number of events; `u32::MAX` for all.
@@ -192,7 +194,7 @@ pub enum ShowTopic {
 
 impl ShowTopic {
     /// All topics.
-    pub const ALL: [ShowTopic; 11] = [
+    pub const ALL: [ShowTopic; 12] = [
         ShowTopic::Status,
         ShowTopic::Replicas,
         ShowTopic::Alarms,
@@ -203,6 +205,7 @@ impl ShowTopic {
         ShowTopic::Config,
         ShowTopic::SlowLog,
         ShowTopic::Scripts,
+        ShowTopic::Queues,
         ShowTopic::History { limit: u32::MAX },
     ];
 
@@ -219,6 +222,7 @@ impl ShowTopic {
             ShowTopic::Config => "CONFIG",
             ShowTopic::SlowLog => "SLOWLOG",
             ShowTopic::Scripts => "SCRIPTS",
+            ShowTopic::Queues => "QUEUES",
             ShowTopic::History { .. } => "HISTORY",
         }
     }

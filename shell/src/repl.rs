@@ -21,6 +21,7 @@ mod interrupt;
 mod keys;
 mod mistakes;
 mod pager;
+mod queues;
 mod redirect;
 mod render;
 mod scope;

@@ -26,6 +26,7 @@ mod tests;
 pub(crate) use survey::MAX_NOTE_BYTES;
 
 use super::health::{Health, HealthReports};
+use super::reports::Reports;
 use crate::redis::{Shape, SubscriptionKind};
 use backlog::Backlog;
 use bytes::Bytes;
@@ -133,6 +134,8 @@ pub(crate) struct Broker {
     has_backlog_grown: Notify,
     has_subscribed: Notify,
     pub(crate) horizon: HorizonTracker,
+    /// The vitals of the replicas, which arrive as notes.
+    pub(crate) reports: Reports,
 }
 
 impl Broker {
@@ -162,6 +165,7 @@ impl Broker {
             has_backlog_grown,
             has_subscribed,
             horizon,
+            reports: Reports::default(),
         });
         let (listener, weak_store) = (Arc::clone(&broker), Arc::downgrade(store));
         replica.listen(move |notice| match notice {

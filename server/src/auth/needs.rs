@@ -147,6 +147,9 @@ impl<'a> Needs<'a> {
             Statement::Show(ShowTopic::Config) => Needs::commands(&["config|get"]),
             Statement::Show(ShowTopic::SlowLog) => Needs::commands(&["slowlog|get"]).and_read_all_keys(),
             Statement::Show(ShowTopic::Scripts) => Needs::commands(&["script|show"]).and_read_all_keys(),
+            Statement::Show(ShowTopic::Queues) => {
+                Needs::commands(&["scan", "sscan", "llen", "lindex", "zrange", "hget"]).and_read_all_keys()
+            }
             Statement::Checkpoint => Needs::commands(&["checkpoint"]),
             Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
             Statement::Release => Needs::commands(&["checkpoint|release"]),

@@ -256,7 +256,8 @@ fn run_backup(
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(%client, folder = %shown, instance, keys, bytes, ms, "backup finished");
         let detail = format!("finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, in {shown}");
-        server.history.record(Event::new(Kind::BackupFinished, detail));
+        let finished_ms = server.replica.cluster_time().as_millis() as u64;
+        server.history.record(Event::new(Kind::BackupFinished, detail).at_time(finished_ms));
         let gaps = record_gaps(&server.history, &info.left_out);
         let mut reply = vec![
             Frame::bulk("instance"),

@@ -43,6 +43,8 @@ pub(crate) enum Kind {
     Abort,
     /// The shard's slots have changed, or a move has taken a step.
     Shard,
+    /// A peer has reported a backup that finished later than any that was known here.
+    PeerBackup,
 }
 
 impl Kind {
@@ -53,7 +55,7 @@ impl Kind {
             Kind::Election => "election",
             Kind::Membership => "membership",
             Kind::Checkpoint => "checkpoint",
-            Kind::Backup | Kind::BackupFinished => "backup",
+            Kind::Backup | Kind::BackupFinished | Kind::PeerBackup => "backup",
             Kind::Alarm => "alarm",
             Kind::Command => "command",
             Kind::Flush => "flush",

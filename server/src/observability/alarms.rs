@@ -81,8 +81,7 @@ fn trouble_counts(server: &ServerContext, long_scripts: Duration) -> Counts {
 /// Warns if writing another fifth of the disk would get writes refused. A large disk may be shared with other data, so
 /// the margin is limited to the size of the live data, or 1 GiB if that is more.
 fn low_disk(server: &ServerContext) -> Option<String> {
-    let (engine, disk) = (server.replica.engine(), rustix::fs::statvfs(&server.config.data).ok()?);
-    let [free, capacity] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+    let (engine, (free, capacity)) = (server.replica.engine(), super::process::disk_space(&server.config.data)?);
     let margin = (capacity / 5).min(engine.store().live_bytes().max(1 << 30));
     let detail = || format!("{}: {} of {} MiB are free", Alarm::LowDisk.summary(), free >> 20, capacity >> 20);
     (!engine.disk_space().has_space_for(margin)).then(detail)

@@ -3,10 +3,11 @@
 //! | path | answers | needs the permission for |
 //! | --- | --- | --- |
 //! | `/` and the files in `console/assets` | the page | `SHOW STATUS` |
-//! | `/api/status` | replicas, alarms, recent trouble, recovery and the segment map | `SHOW STATUS` |
+//! | `/api/status` | replicas, vitals, alarms, recent trouble, recovery and the segment map | `SHOW STATUS` |
+//! | `/api/queues` | the job queues | `SHOW QUEUES` |
 //! | `/api/history` | the latest events | `SHOW HISTORY` |
 //!
-//! The page draws its charts from `/metrics`. Nothing here has access to keys or values.
+//! The page draws its charts from `/metrics`. Of keys and values, it gets only what `SHOW QUEUES` shows.
 
 mod access;
 mod api;
@@ -14,6 +15,7 @@ mod api;
 pub(super) use access::Visitor;
 
 use crate::context::ServerContext;
+use crate::observability::queues::Unreadable;
 use crate::statement::ShowTopic;
 use access::Refusal;
 use hyper::body::Bytes;
@@ -34,6 +36,7 @@ pub(super) enum Resource {
     /// A file's media type and contents.
     File(&'static str, &'static str),
     Status,
+    Queues,
     History,
 }
 
@@ -47,6 +50,7 @@ impl Resource {
             "/view.js" => Resource::File(SCRIPT, include_str!("console/assets/view.js")),
             "/icon.svg" => Resource::File("image/svg+xml", include_str!("console/assets/icon.svg")),
             "/api/status" => Resource::Status,
+            "/api/queues" => Resource::Queues,
             "/api/history" => Resource::History,
             _ => return None,
         })
@@ -56,6 +60,7 @@ impl Resource {
     fn topic(self) -> ShowTopic {
         match self {
             Resource::File(..) | Resource::Status => ShowTopic::Status,
+            Resource::Queues => ShowTopic::Queues,
             Resource::History => api::HISTORY,
         }
     }
@@ -72,6 +77,10 @@ pub(super) async fn answer(
     match (access::check(server, visitor, headers, resource.topic()).await, resource) {
         (Ok(()), Resource::File(kind, text)) => response(StatusCode::OK, kind, text),
         (Ok(()), Resource::Status) => json(api::status(server)),
+        (Ok(()), Resource::Queues) => match api::queues(server).await {
+            Ok(rows) => json(rows),
+            Err(Unreadable(why)) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, why + "\n"),
+        },
         (Ok(()), Resource::History) if server.history.loaded().await => json(api::history(server)),
         (Ok(()), Resource::History) => {
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the history is still being loaded\n")

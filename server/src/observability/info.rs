@@ -15,17 +15,18 @@ use crate::config::timeouts::UNREADY_AFTER_STALL;
 use crate::context::ServerContext;
 use crate::context::reconfigure;
 use crate::history::Event;
-use crate::observability::process;
+use crate::observability::{process, vitals};
 use crate::redis::{REDIS_VERSION, SubscriptionKind};
 use crate::resp::Frame;
 use crate::statement::ShowTopic;
-use crate::statement::show::{Installation, to_fields};
+use crate::statement::show::{Installation, Vitals, to_fields};
 use bytes::Bytes;
 use skink_engine::command::{Access, Command, Footprint, Pattern, WriteKind};
 use skink_engine::engine::Store;
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::Space;
 use skink_replication::parallelizer::Kind;
+use skink_replication::paxos::ReplicaId;
 use skink_replication::repair_log::RepairKind;
 use skink_replication::types::alarm::Alarm;
 use std::fmt::Write;
@@ -86,7 +87,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
     let changes = statistics.commands.load(Ordering::Relaxed).saturating_sub(saved_commands);
     let has_saved = statistics.checkpoints.load(Ordering::Relaxed) > 0;
     let save_seconds = if has_saved { count(&statistics.last_checkpoint_seconds) } else { "-1".into() };
-    let repairs = replica.repairs();
+    let (repairs, backup_age) = (replica.repairs(), vitals::last_backup_age_seconds(server));
     let mut all = vec![
         (
             "Server",
@@ -216,6 +217,7 @@ fn sections(server: &ServerContext) -> Vec<(&'static str, Fields)> {
                 ("repairs", RepairKind::ALL.map(|kind| format!("{kind}={}", repairs.count(kind))).join(",")),
                 ("repairs_unfinished", repairs.unfinished().count().to_string()),
                 ("last_repair_file", path(repairs.repairs().next_back().map(|repair| repair.file.clone().into()))),
+                ("last_backup_age_seconds", backup_age.map_or("-1".into(), |seconds| seconds.to_string())),
                 ("log_lines_dropped", count(&server.config.log_lines_dropped)),
                 ("segments", store.segment_count().to_string()),
                 ("segments_installed", store.installed_count().to_string()),
@@ -312,6 +314,7 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
         }
         let lines = match name {
             "Replication" => replication::members(&server.replica.status()),
+            "Skink" => vitals::of_replicas(server).iter().map(vitals_line).collect(),
             "Commandstats" => requests::commands(&server.counters.since_reset()),
             "Errorstats" => requests::errors(&server.counters.since_reset()),
             _ => Vec::new(),
@@ -321,6 +324,11 @@ pub(crate) fn info(server: &ServerContext, wanted: &[Bytes]) -> String {
         }
     }
     text
+}
+
+fn vitals_line((replica, vitals): &(ReplicaId, Vitals)) -> String {
+    let fields = Vec::from_iter(to_fields(vitals).iter().map(|(name, value)| format!("{name}={value}")));
+    format!("vitals{replica}:{}", fields.join(","))
 }
 
 /// Returns the settings by name. Those that Redis tools query use the Redis names.
@@ -421,6 +429,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         }
         ShowTopic::SlowLog => slow::request_rows(&server.slow_log),
         ShowTopic::Scripts => slow::script_rows(server),
+        ShowTopic::Queues => unreachable!("it reads keys, so its callers pin a cut for `queues::rows`"),
         ShowTopic::Restorable => restorable::rows(replica),
         ShowTopic::Recovery => {
             let report = replica.recovery();

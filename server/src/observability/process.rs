@@ -2,7 +2,11 @@
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
 use std::sync::LazyLock;
+
+/// The unit of times in `/proc`, which is part of Linux's ABI. Asking `rustix` for it crashes under Valgrind.
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU time of all threads.
 pub(super) struct CpuTime {
@@ -16,7 +20,7 @@ pub(super) fn cpu_time() -> CpuTime {
     let (_, from_third) = stat.rsplit_once(") ").unwrap_or_default();
     let seconds = |field: usize| {
         let ticks = from_third.split(' ').nth(field - 3).and_then(|ticks| ticks.parse::<f64>().ok());
-        ticks.unwrap_or(0.0) / rustix::param::clock_ticks_per_second() as f64
+        ticks.unwrap_or(0.0) / TICKS_PER_SECOND
     };
     CpuTime { user_seconds: seconds(14), system_seconds: seconds(15) }
 }
@@ -30,6 +34,12 @@ pub(super) fn resident_memory() -> (u64, u64) {
 /// Returns the machine's memory in bytes.
 pub(super) fn system_memory() -> u64 {
     bytes_in(&fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:")
+}
+
+/// Returns the free and the total bytes of the file system that has `path`, if they can be read.
+pub(super) fn disk_space(path: &Path) -> Option<(u64, u64)> {
+    let disk = rustix::fs::statvfs(path).ok()?;
+    Some([disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize)).into())
 }
 
 fn bytes_in(text: &str, name: &str) -> u64 {

@@ -13,7 +13,7 @@ use crate::discovery::failover::{Failover, cut_off_refusal, cut_off_uncertainty}
 use crate::discovery::sentinel::Sentinel;
 use crate::net::admission::ConnectionSlot;
 use crate::net::socket::{Admits, Socket};
-use crate::observability::alarms;
+use crate::observability::{alarms, vitals};
 use crate::proxy::Proxy;
 use skink_replication::runtime::RequestClock;
 use std::io::ErrorKind;
@@ -51,6 +51,7 @@ pub fn run(
         let is_first = proxy == 1;
         if is_first {
             tokio::task::spawn_local(alarms::watch(Arc::clone(&server)));
+            tokio::task::spawn_local(vitals::report(Arc::clone(&server)));
             tokio::task::spawn_local(Arc::clone(&server.clients).close_idle());
             let reports = HealthReports::start(Arc::clone(&server.replica));
             let (shared, broker_reports) = (Arc::clone(&server), reports.clone());

@@ -83,6 +83,49 @@ pub struct RestorableRow {
     pub last_revision: u64,
 }
 
+/// A row of `SHOW QUEUES`. A figure is `None` if the library does not record it, or if another shard has its key.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct QueueRow {
+    /// The database.
+    pub db: u64,
+    /// The job library.
+    pub library: String,
+    /// The queue's name, or `(all)` for the figures that the library keeps only for all its queues together.
+    pub queue: String,
+    /// The jobs that a worker could take.
+    pub waiting: Option<u64>,
+    /// The jobs that wait for a time or for other jobs.
+    pub delayed: Option<u64>,
+    /// The jobs that workers have taken.
+    pub active: Option<u64>,
+    /// The jobs that have failed for good, and are still kept.
+    pub failed: Option<u64>,
+    /// The age of the oldest waiting job.
+    pub oldest_seconds: Option<u64>,
+    /// Why queues may be missing. A row that has this describes no queue.
+    pub warning: Option<String>,
+}
+
+/// The resources and the load of a replica, as in the fields `vitalsN` of `INFO`. Replicas also send it to each other,
+/// so changing it needs a new wire version.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Vitals {
+    /// The free space on the file system of its data directory, if that can be read.
+    pub disk_free_bytes: Option<u64>,
+    /// The size of that file system.
+    pub disk_bytes: Option<u64>,
+    /// Its resident memory, without mapped files.
+    pub memory_bytes: u64,
+    /// The memory that it may use.
+    pub memory_budget_bytes: u64,
+    /// The rate of its clients' requests, over about the last second.
+    pub requests_per_second: u64,
+    /// Its open client connections.
+    pub clients: u64,
+    /// Its CPU time over about the last second; 100 is one core.
+    pub cpu_percent: u64,
+}
+
 /// The names and values of `SHOW RECOVERY`, from a [`RecoveryReport`](skink_replication::recovery::RecoveryReport) and
 /// the replica's [`Statistics`](skink_replication::runtime::Statistics). They are absent until there is a report.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -132,7 +175,7 @@ pub struct Installation {
 }
 
 /// Returns the name and the cell of each field.
-pub(crate) fn to_fields<T: Serialize + DeserializeOwned>(row: &T) -> Vec<(&'static str, String)> {
+pub fn to_fields<T: Serialize + DeserializeOwned>(row: &T) -> Vec<(&'static str, String)> {
     let values = json!(row);
     columns::<T>().iter().map(|name| (*name, cell(&values[name]))).collect()
 }
@@ -220,12 +263,22 @@ impl IntoDeserializer<'_> for Cell<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{AlarmRow, Installation, RecoveryProgress, ReplicaRow, RestorableRow, columns, to_table};
+    use super::{
+        AlarmRow, Installation, QueueRow, RecoveryProgress, ReplicaRow, RestorableRow, Vitals, columns, to_table,
+    };
 
     #[test]
     fn names_are_those_that_other_releases_read() {
         assert_eq!(to_table(std::iter::empty::<AlarmRow>()), [["replica", "alarm", "detail", "action"]]);
         assert_eq!(columns::<RestorableRow>().join(" "), "first_time last_time first_revision last_revision");
+        assert_eq!(
+            columns::<QueueRow>().join(" "),
+            "db library queue waiting delayed active failed oldest_seconds warning"
+        );
+        assert_eq!(
+            columns::<Vitals>().join(" "),
+            "disk_free_bytes disk_bytes memory_bytes memory_budget_bytes requests_per_second clients cpu_percent"
+        );
         assert_eq!(
             columns::<ReplicaRow>().join(" "),
             "replica role state decided executed durable checkpoint lag address sentinel"

@@ -4,6 +4,8 @@ use super::shards::ShardName;
 use super::{Client, Reply};
 use crate::terminal::sanitize::sanitize;
 use skink_engine::version::{ClusterVersion, UnsupportedVersion};
+use skink_server::statement::show::{Vitals, from_fields};
+use std::collections::BTreeMap;
 
 /// A server's reply to `INFO`.
 pub struct Info(String);
@@ -67,6 +69,19 @@ impl Info {
     pub fn keys(&self) -> u64 {
         let count = |line: String| line.strip_prefix("keys=")?.split(',').next()?.parse().ok();
         self.field("db0").and_then(count).unwrap_or_default()
+    }
+
+    /// Returns the vitals of a replica, if the server has had a recent report from it.
+    pub fn vitals(&self, replica: u64) -> Option<Vitals> {
+        let line = self.field(&format!("vitals{replica}"))?;
+        let pairs = line.split(',').filter_map(|pair| pair.split_once('='));
+        let fields: BTreeMap<String, String> = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+        from_fields(fields.iter()).ok()
+    }
+
+    /// Returns the seconds since the last backup of the cluster, which is `Some(None)` if none is recorded.
+    pub fn last_backup_age_seconds(&self) -> Option<Option<u64>> {
+        self.field("last_backup_age_seconds").map(|seconds| seconds.parse().ok())
     }
 
     fn version(&self, name: &str) -> u16 {

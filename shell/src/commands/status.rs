@@ -1,8 +1,8 @@
-//! `skink status`: shows the state of each replica, once or continuously.
+//! `skink status`: shows the health, the last backup, and the vitals of each replica, once or continuously.
 //!
 //! ```text
-//! addresses, in order -> first server that answers -> SHOW REPLICAS, SHOW ALARMS -> a table, JSON, or lines for a
-//! piped --watch
+//! addresses, in order -> first server that answers -> SHOW REPLICAS, SHOW ALARMS, INFO -> a table, JSON, or lines
+//! for a piped --watch
 //! ```
 //!
 //! | exit code | meaning |
@@ -27,7 +27,7 @@ mod view;
 use crate::client::deployment;
 use crate::client::info::Info;
 use crate::client::recovery::{self, Recovery};
-use crate::client::show::{self, AlarmRow, ReplicaRow, RestorableRow, ShowError};
+use crate::client::show::{self, AlarmRow, ReplicaRow, RestorableRow, ShowError, Vitals};
 use crate::client::{AccessError, Client, ClientError, Connector, GenericError, Timeouts};
 use crate::config::cli::StatusArguments;
 use crate::terminal::live::LiveArea;
@@ -38,6 +38,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use skink_replication::types::alarm::Alarm;
 use skink_server::statement::ShowTopic;
 use slots::SlotStatus;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
@@ -129,6 +130,10 @@ struct Snapshot {
     address: String,
     replicas: Vec<ReplicaRow>,
     alarms: Vec<AlarmRow>,
+    /// By replica, for those that have reported recently.
+    vitals: BTreeMap<u64, Vitals>,
+    /// `Some(None)` if no backup is recorded, and `None` if the server has not told.
+    last_backup_age_seconds: Option<Option<u64>>,
     /// The address and progress of each recovering server.
     recoveries: Vec<(String, Recovery)>,
     /// The ranges that the server at `address` could be restored to.
@@ -326,8 +331,11 @@ impl Servers {
         };
         let shard =
             info.as_ref().ok().and_then(|it| SlotStatus::ask(it, deployment::list(&self.connector, &address, it)));
+        let vitals = |row: &ReplicaRow| Some((row.replica, info.as_ref().ok()?.vitals(row.replica)?));
         Snapshot {
             address,
+            vitals: replicas.iter().filter_map(vitals).collect(),
+            last_backup_age_seconds: info.as_ref().ok().and_then(Info::last_backup_age_seconds),
             replicas,
             alarms,
             restorable,

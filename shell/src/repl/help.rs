@@ -28,6 +28,7 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   BEGIN; ...; COMMIT;                         an atomic transaction
   EXPLAIN <statement>;   SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG;
   SHOW HISTORY [LIMIT 10];   SHOW RESTORABLE;
+  SHOW QUEUES;                                counts the jobs of BullMQ, Sidekiq, Celery and RQ
   SHOW CLIENTS | SLOWLOG | SCRIPTS [LIMIT 5]; asks all replicas
   SHOW HOT KEYS | HOT COMMANDS [FOR 5s] [LIMIT 20];
   SHOW SCRIPT '930269f3';                     shows the source of the script whose SHA starts like this

@@ -206,6 +206,10 @@ impl Session {
         let parsed = parse_all(text);
         let only_reads = parsed.as_ref().is_ok_and(|statements| statements.iter().all(is_read));
         self.watchable = only_reads.then(|| Unit::Statement(text.to_vec()));
+        if let Ok([Statement::Show(statement::ShowTopic::Queues)]) = parsed.as_deref() {
+            let views = super::queues::run(&mut self.connection)?;
+            return self.print(views, origin, out);
+        }
         let resend = if only_reads { Resend::Harmless } else { Resend::Never };
         let request: [&[u8]; 3] = [b"STATEMENT", b"ROWS", text];
         let reply = self.connection.request(&request, resend)?;

@@ -18,6 +18,16 @@ pub fn milliseconds(ms: u64) -> String {
     if ms < 1_000 { format!("{ms} ms") } else { format!("{:.1} s", ms as f64 / 1_000.0) }
 }
 
+/// Formats an age in its two largest units, such as `3 h 12 min`.
+pub fn age(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds} s"),
+        60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
+        3600..86_400 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
+        _ => format!("{} d {} h", seconds / 86_400, seconds / 3600 % 24),
+    }
+}
+
 /// Converts an integer to JSON. From 2^53 in magnitude it becomes a string, because readers such as JavaScript and jq
 /// would round the number (RFC 7493, section 2.2).
 pub fn json_integer(number: impl Into<i128>) -> serde_json::Value {
@@ -30,7 +40,7 @@ pub fn json_integer(number: impl Into<i128>) -> serde_json::Value {
 
 #[cfg(test)]
 mod tests {
-    use super::{milliseconds, thousands};
+    use super::{age, milliseconds, thousands};
 
     #[test]
     fn numbers_are_grouped() {
@@ -38,6 +48,11 @@ mod tests {
             [thousands(0), thousands(999), thousands(1_000), thousands(1_234_567)],
             ["0", "999", "1,000", "1,234,567"]
         );
+    }
+
+    #[test]
+    fn ages_have_two_units() {
+        assert_eq!([59, 61, 11_520, 180_000].map(age), ["59 s", "1 min 1 s", "3 h 12 min", "2 d 2 h"]);
     }
 
     #[test]

@@ -11,6 +11,8 @@ mod input;
 #[cfg(feature = "second-tier")]
 mod output;
 #[cfg(feature = "second-tier")]
+mod queues;
+#[cfg(feature = "second-tier")]
 mod ranges;
 #[cfg(feature = "second-tier")]
 mod surveys;

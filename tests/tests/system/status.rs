@@ -24,18 +24,15 @@ fn status_uses_first_responding_server() {
     assert_eq!(ended.code, Some(0), "{}", ended.text);
     let row = ended.text.lines().find(|line| line.contains("single")).unwrap();
     let cells: Vec<&str> = row.split(['│', '┆']).map(str::trim).collect();
-    assert_eq!((cells[1], cells[2], cells[7], cells[8]), ("1", "single", "0", "serving"), "{row}");
-    assert!(
-        ended.text.ends_with(&format!("1 of 1 replica is serving, according to {}\n", server.address())),
-        "{}",
-        ended.text
-    );
+    assert_eq!(cells[1..4], ["1", "single", "serving"], "{row}");
+    let first = format!("healthy: 1 of 1 replica is serving, according to {}\n", server.address());
+    assert!(ended.text.starts_with(&(first + "last backup: none recorded\n")), "{}", ended.text);
 }
 
-/// Returns the state column, which is the last cell of each row.
+/// Returns the state column.
 fn states(text: &str) -> Vec<&str> {
     let rows = text.lines().filter(|line| line.starts_with('│')).skip(1);
-    rows.filter_map(|row| row.trim_end_matches('│').rsplit('┆').next()).map(str::trim).collect()
+    rows.filter_map(|row| row.split('┆').nth(2)).map(str::trim).collect()
 }
 
 #[test]
@@ -60,7 +57,8 @@ fn status_lists_replicas_and_fails_if_one_down() {
         wait_until(&says.join(" "), look, || format!("{:?}", ended.borrow()));
         ended.into_inner()
     };
-    let ended = seen(0, &["┆ leader ", &format!("\n3 of 3 replicas are serving, according to {}\n", addresses[0])]);
+    let ended =
+        seen(0, &["┆ leader ", &format!("healthy: 3 of 3 replicas are serving, according to {}\n", addresses[0])]);
     assert_eq!(states(&ended.text), ["serving"; 3], "{}", ended.text);
     for replica in REPLICAS {
         assert!(ended.text.contains(&format!("│       {replica} ┆ ")), "{}", ended.text);
@@ -69,7 +67,8 @@ fn status_lists_replicas_and_fails_if_one_down() {
     for (away, asked) in [(2, 0), (1, 1)] {
         cluster.kill9(away);
         // The others may need a new leader first.
-        let ended = seen(1, &[&format!("\n2 of 3 replicas are serving, according to {}\n", addresses[asked])]);
+        let ended =
+            seen(1, &[&format!("NOT HEALTHY: 2 of 3 replicas are serving, according to {}\n", addresses[asked])]);
         let expected: Vec<&str> = REPLICAS.map(|it| if it == away { "unreachable" } else { "serving" }).into();
         assert_eq!(states(&ended.text), expected, "{}", ended.text);
         cluster.restart(away);
@@ -92,13 +91,15 @@ fn json_status_has_documented_shape() {
         wait_until("the expected status", look, || last.borrow().to_string());
         last.into_inner()
     };
-    let status = seen(0, |status| status["servers"][2]["replica"] == 3);
+    let status = seen(0, |it| it["servers"][2]["replica"] == 3 && it["replicas"][2]["vitals"].is_object());
     let third = &status["replicas"][2];
     assert_eq!([&status["healthy"], &third["reachable"]], [true, true]);
     let found = ["state", "client_address", "peer_address", "version"].map(|name| &third[name]);
     assert_eq!(found, ["serving", &addresses[2], &peer, env!("CARGO_PKG_VERSION")]);
     let reference = include_str!("../../../docs/reference/command-line.md");
-    for name in [&status, third, &status["servers"][0]].iter().flat_map(|it| it.as_object().unwrap().keys()) {
+    for name in
+        [&status, third, &third["vitals"], &status["servers"][0]].iter().flat_map(|it| it.as_object().unwrap().keys())
+    {
         assert!(reference.contains(&format!("`{name}`")), "{name} is not documented");
     }
 
@@ -111,6 +112,35 @@ fn json_status_has_documented_shape() {
     cluster.kill9(1);
     let status = seen(3, |status| status["error"].is_string());
     assert_eq!(json!([status["healthy"], status["source"], status["replicas"]]), json!([false, null, []]));
+}
+
+#[test]
+fn every_replica_knows_the_load_and_the_backups_of_the_others() {
+    let _watchdog = Watchdog::minutes(5, "every_replica_knows_the_load_and_the_backups_of_the_others");
+    let mut cluster = Cluster::start(&["--segments", "8", "--log-file-mb", "2", "--max-value-mb", "1"]);
+    let [first, third] = [1, 3].map(|replica| cluster.addresses().client(replica));
+    let status = || serde_json::from_str::<Value>(&run(["status", "--json", "--connect", &first]).text).unwrap();
+    let see = |what, is_right: &dyn Fn(Value) -> bool| wait_until(what, || is_right(status()), || status().to_string());
+    let clients = RefCell::new([3; 5].map(|replica| cluster.wire(replica)));
+    see("the load of replica 3", &|status| {
+        clients.borrow_mut().iter_mut().for_each(|client| drop(client.say("PING")));
+        let figure = |name| status["replicas"][2]["vitals"][name].as_u64();
+        figure("clients") == Some(5)
+            && figure("requests_per_second") > Some(0)
+            && (Some(1)..figure("memory_budget_bytes")).contains(&figure("memory_bytes"))
+            && (Some(1)..=figure("disk_bytes")).contains(&figure("disk_free_bytes"))
+    });
+    assert!(status()["last_backup_age_seconds"].is_null());
+
+    let backup = run(["backup", "--from", &third, "--to", cluster.folder().join("backups").to_str().unwrap()]);
+    assert_eq!(backup.code, Some(0), "{}", backup.text);
+    see("the backup", &|status| status["last_backup_age_seconds"].is_u64());
+    cluster.kill9(3);
+    see("the loss of replica 3", &|status| status["replicas"][2]["vitals"].is_null());
+    cluster.kill9(2);
+    cluster.server_mut(1).stop();
+    cluster.restart(1);
+    see("the saved time of the backup", &|status| status["last_backup_age_seconds"].is_u64());
 }
 
 #[test]
@@ -137,7 +167,7 @@ fn status_watch_runs_until_signal() {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     for _ in 0..3 {
         let line = lines.next().unwrap();
-        assert!(line.starts_with("replica=1 role=single ") && line.ends_with(" lag=0 state=serving"), "{line}");
+        assert!(line.starts_with("replica=1 role=single ") && line.contains(" lag=0 state=serving"), "{line}");
     }
     server.kill9();
     assert!(lines.any(|line| line == "cannot get the cluster status from any server"));

@@ -1,9 +1,10 @@
 //! `PUBSUB`: asks every reachable replica about its subscriptions, and adds up the answers. The inquiries about
-//! the master's clients take the same route, as opaque bytes, and so does the question of `WAIT`.
+//! the master's clients take the same route, as opaque bytes, and so do the question of `WAIT` and the vitals.
 //!
 //! A note between replicas is the postcard encoding of [`Note`], so changing that type needs a new wire version.
 
 use super::Broker;
+use crate::activity::reports::Report;
 use crate::redis::{Question, SubscriptionKind};
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -48,6 +49,8 @@ pub(super) enum Note {
     AskDurable(u64),
     /// The last instance that is durable in the sender's WAL.
     Durable(u64, Instance),
+    /// Sent without a question.
+    Report(Report),
 }
 
 impl Note {
@@ -179,6 +182,16 @@ impl Broker {
         answers
     }
 
+    /// Records this replica's report, and sends it to the peers.
+    pub(crate) fn share(&self, replica: &Replica, report: Report) {
+        let (status, note) = (replica.status(), Note::Report(report).encode());
+        self.reports.record(status.own, report);
+        // The notes would pile up in the queue of a stalled replica, which considers all its peers unreachable.
+        let peers =
+            status.replicas.iter().filter(|it| it.replica != status.own && it.condition != Condition::Unreachable);
+        peers.for_each(|peer| replica.send_note(peer.replica, note.clone()));
+    }
+
     /// Adds up the answers. `is_awaited` is called before a peer is asked, and regularly until it has answered.
     async fn gather(
         &self,
@@ -285,6 +298,7 @@ impl Broker {
                     drop(sender.send(note));
                 }
             }
+            Ok(Note::Report(report)) => self.reports.record(peer, report),
             Err(error) => tracing::debug!(%peer, %error, "ignored an undecodable note"),
         }
     }

@@ -4,6 +4,7 @@ use super::registry::{Loss, PubSubLimits, Registry};
 use super::subscriptions::Subscriptions;
 use super::survey::Note;
 use super::{Event, Inbox, LIMITS, MAX_INBOX_BYTES};
+use crate::activity::reports::Report;
 use crate::redis::Question;
 use crate::redis::SubscriptionKind::{self, Channel, Pattern, Shard};
 use crate::resp::Frame;
@@ -146,4 +147,9 @@ fn notes_keep_their_encoding() {
     assert_eq!(Note::Answer(7, Some([("a".into(), 5)].into())).encode()[..], [1, 7, 1, 1, 1, b'a', 5]);
     assert_eq!(Note::Inquiry(7, "a".into()).encode()[..], [2, 7, 1, b'a']);
     assert_eq!(Note::Findings(7, "a".into()).encode()[..], [3, 7, 1, b'a']);
+    let report = [6, 1, 2, 1, 3, 4, 5, 6, 7, 8, 1, 9];
+    let Ok(Note::Report(Report { vitals, last_backup_ms })) = postcard::from_bytes(&report) else {
+        panic!("no report")
+    };
+    assert_eq!((vitals.disk_bytes, vitals.cpu_percent, last_backup_ms), (Some(3), 8, Some(9)));
 }

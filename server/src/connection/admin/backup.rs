@@ -32,7 +32,8 @@ enum TransferOutcome {
     /// The client has not confirmed the backup.
     Abandoned,
     Failed(String),
-    Finished,
+    /// At this cluster time, in milliseconds since 1970. Other replicas compare it with their own backups'.
+    Finished(u64),
 }
 
 /// A backup in progress. Its outcome is logged and recorded when it is dropped.
@@ -85,7 +86,7 @@ impl Drop for Transfer {
                 report_failure(history, client, &"the client gave up, disconnected or timed out")
             }
             TransferOutcome::Failed(error) => report_failure(history, client, error),
-            TransferOutcome::Finished => {
+            TransferOutcome::Finished(time_ms) => {
                 let (manifest, ms) = (self.source.manifest(), self.started.elapsed().as_millis() as u64);
                 let (instance, keys, bytes) = (manifest.instance.get(), manifest.keys(), manifest.segment_bytes());
                 tracing::info!(%client, instance, keys, bytes, sent_bytes, ms, "remote backup finished");
@@ -93,7 +94,7 @@ impl Drop for Transfer {
                     "finished in {ms} ms: {keys} keys, {bytes} bytes, instance {instance}, sent {sent_bytes} bytes to \
                      {client}"
                 );
-                history.record(Event::new(Kind::BackupFinished, detail));
+                history.record(Event::new(Kind::BackupFinished, detail).at_time(*time_ms));
             }
         }
     }
@@ -135,7 +136,7 @@ pub(crate) fn execute(
             pipeline.start(serve(transfer, move |transfer| transfer.source.open(index)))
         }
         (BackupRequest::End, Ok(mut transfer)) => {
-            transfer.outcome = TransferOutcome::Finished;
+            transfer.outcome = TransferOutcome::Finished(server.replica.cluster_time().as_millis() as u64);
             pipeline.ok();
         }
     }

@@ -131,6 +131,13 @@ impl Router<'_> {
         }
     }
 
+    /// Starts `SHOW QUEUES`. The queue must be empty.
+    pub(crate) fn show_queues(&mut self) {
+        if self.has_quorum(self.may_read_stale()) {
+            self.pipeline.start(super::queues::show(self.context, self.reads_stale()));
+        }
+    }
+
     /// Queues a script call. No command on keys may be unanswered.
     pub(crate) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
         self.pipeline.calls_mut().note_access(body.access());

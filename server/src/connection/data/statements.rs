@@ -134,6 +134,7 @@ pub(crate) fn execute(mut router: Router<'_>, address: Option<IpAddr>, statement
         Statement::Show(ShowTopic::History { limit }) => {
             router.pipeline.start(audit::show_history(server, limit));
         }
+        Statement::Show(ShowTopic::Queues) => router.show_queues(),
         Statement::Show(topic) => {
             let table = info::show(server, topic);
             router.pipeline.reply(|writer| {

@@ -1,15 +1,19 @@
-//! The JSON that the console polls. Tables are those of `SHOW`, so their fields are text.
+//! The JSON that the console polls. Tables are those of `SHOW`; except for the queues, their fields are text.
 
 use crate::context::ServerContext;
 use crate::discovery::shards::Shards;
 use crate::discovery::shards::overview::Overview;
-use crate::observability::info;
+use crate::observability::queues::{self, Unreadable};
+use crate::observability::{info, vitals};
 use crate::statement::ShowTopic;
+use crate::util::blocking::run_blocking;
 use serde_json::{Value, json};
 use skink_engine::command::{Activity, EndedMove};
 use skink_engine::key::Space;
 use skink_replication::repair_log::{INCIDENT_PERIOD, Repair};
 use skink_replication::runtime::Replica;
+use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// The part of the history that the console shows.
 pub(super) const HISTORY: ShowTopic = ShowTopic::History { limit: 500 };
@@ -26,7 +30,8 @@ pub(super) fn status(server: &ServerContext) -> Value {
         "uptime_seconds": server.started.elapsed().as_secs(),
         "keys": engine.store().key_count(),
         "live_bytes": engine.store().live_bytes(),
-        "clients": server.admission.counts().open,
+        "last_backup_age_seconds": vitals::last_backup_age_seconds(server),
+        "vitals": Value::from_iter(vitals::of_replicas(server).iter().map(|(id, it)| (id.to_string(), json!(it)))),
         "replicas": table(server, ShowTopic::Replicas),
         "alarms": table(server, ShowTopic::Alarms),
         "cluster_version": u16::from(engine.decided_version()),
@@ -62,6 +67,22 @@ fn sharding(shards: &Shards) -> Value {
     };
     let (all, problems) = (Value::from_iter(shards.overview().into_iter().map(describe)), shards.problems());
     json!({ "shards": all, "unassigned": problems.unassigned, "step_error": problems.step, "map_error": problems.map })
+}
+
+/// Reads this replica's state as it is, like a stale read, so that the page also shows the queues without a quorum.
+pub(super) async fn queues(server: &ServerContext) -> Result<Value, Unreadable> {
+    let (permit, replica) = (Arc::clone(&server.search_slices).acquire_owned().await, Arc::clone(&server.replica));
+    if !replica.has_all_segments() || replica.keeps_clients_waiting().is_some() {
+        return Err(Unreadable("this replica is recovering or stalled".into()));
+    }
+    let (sender, pinned) = oneshot::channel();
+    replica.pin(move |cut| drop(sender.send(cut)));
+    let cut = pinned.await.map_err(|_| Unreadable("this replica is stopping".into()))?;
+    let rows = run_blocking(move || {
+        let _permit = permit;
+        queues::rows(&replica, &cut, replica.read_time().now_ms.max(cut.time_ms())).map(|rows| json!(rows))
+    });
+    rows.await.map_err(|error| Unreadable(error.to_string()))?
 }
 
 pub(super) fn history(server: &ServerContext) -> Value {

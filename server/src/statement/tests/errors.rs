@@ -125,7 +125,7 @@ LINE 1: INCREMENT 'k' BY 9223372036854775808
         (
             "SHOW SEGMENT",
             "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RESTORABLE, RECOVERY, CONFIG, SLOWLOG, \
-             SCRIPTS or HISTORY, \
+             SCRIPTS, QUEUES or HISTORY, \
              but found SEGMENT
 LINE 1: SHOW SEGMENT
              ^

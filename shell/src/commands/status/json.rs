@@ -41,6 +41,7 @@ fn cluster(Polled { snapshot, servers, .. }: &Polled) -> Value {
         "unsafe_to_stop_reason": snapshot.map_or(error, |snapshot| snapshot.stop_safety.as_ref().err()),
         "cluster_version": snapshot.and_then(|snapshot| snapshot.cluster_version),
         "upgrade_pending": snapshot.map(|snapshot| snapshot.is_upgrade_pending),
+        "last_backup_age_seconds": snapshot.and_then(|snapshot| snapshot.last_backup_age_seconds?).map(json_integer),
         "source": snapshot.map(|snapshot| &snapshot.address),
         "error": error,
         "replicas": replicas.collect::<Value>(),
@@ -71,6 +72,7 @@ fn replica(row: &ReplicaRow, snapshot: &Snapshot, servers: &[Server]) -> Value {
         "durable": json_integer(row.durable),
         "checkpoint": json_integer(row.checkpoint),
         "lag": json_integer(row.lag),
+        "vitals": snapshot.vitals.get(&row.replica),
         "recovery": recovery.map(|(_, recovery)| progress(recovery)),
     })
 }
@@ -110,6 +112,8 @@ mod tests {
             address: "b:1".into(),
             replicas: vec![replica(1, "leader", "serving", (1 << 53) - 1), replica(2, "follower", "saving", 1 << 53)],
             alarms: vec![alarm],
+            vitals: [].into(),
+            last_backup_age_seconds: None,
             restorable: Vec::new(),
             stop_safety: Ok(()),
             cluster_version: Some(9),

@@ -1,5 +1,5 @@
 //! Job queues, caches, locks and other libraries that build on Redis, as listed in `docs/guide/from-redis.md`. The
-//! programs in `frameworks/` make the assertions, and pass against Redis too.
+//! programs in `frameworks/` make most assertions, and pass against Redis too.
 //!
 //! The servers have their default timeouts. A program that fails on any error reply therefore runs alone.
 
@@ -9,7 +9,8 @@ use crate::SMALL;
 use skink_tests::cluster::{REPLICAS, others};
 use skink_tests::small_disk::SmallDisk;
 use skink_tests::tools::{node_with_redis_clients as node, python_with_redis_py as python};
-use skink_tests::{Cluster, LiveImport, RedisServer, Watchdog, server};
+use skink_tests::{Cluster, LiveImport, RedisServer, Server, Watchdog, server};
+use std::collections::BTreeSet;
 use std::process::Command;
 
 const PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/applications/frameworks");
@@ -55,6 +56,24 @@ fn celery_rq_and_sidekiq_run_jobs() {
     }
     drop(workers);
     cluster.finish();
+}
+
+#[test]
+#[ignore = "needs Node, npm, Python, pip, Ruby and Sidekiq"]
+fn show_queues_has_the_counts_of_each_library() {
+    let _watchdog = Watchdog::minutes(10, "show_queues_has_the_counts_of_each_library");
+    let server = Server::start(&[]);
+    let url = format!("redis://{}", server.address());
+    let programs = [(node(), "js"), (python(), "py"), (Command::new("ruby"), "rb")]
+        .map(|(mut interpreter, kind)| start(interpreter.env("REDIS_URL", &url), &format!("queue_counts.{kind}")));
+    let expected = BTreeSet::from_iter(programs.into_iter().flat_map(Program::finish));
+    let shown = server::run(["shell", "--connect", server.address(), "-c", ".mode csv\nSHOW QUEUES;"]).text;
+    let aged = |row: &str| match row.rsplit_once(',') {
+        Some((figures, age)) if !age.is_empty() => format!("{figures},aged"),
+        _ => row.to_string(),
+    };
+    assert_eq!(BTreeSet::from_iter(shown.lines().skip(1).map(aged)), expected);
+    assert_eq!(expected.len(), 8);
 }
 
 #[test]

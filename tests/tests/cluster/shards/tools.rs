@@ -179,7 +179,7 @@ fn lost_slots_are_unhealthy_until_they_are_assigned() {
     for _ in 0..2 {
         skink(&shards.low, "slots assign 8192-16383 --to high", 0);
     }
-    assert!(skink(&shards.low, "status", 0).ends_with("\nhealthy shards: 2 of 2\n"));
+    assert!(skink(&shards.low, "status", 0).starts_with("healthy: 2 of 2 shards are healthy\n"));
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn status_shows_all_shards_even_if_one_is_down() {
     wait_until("the outage is noticed", || info().contains("shards_unreachable:high"), info);
     assert_eq!(summary(1), json!([false, before[1], ["low", "0-8191", 0, true], ["high", "8192-16383", null, false]]));
     let table = run(&low, &["status"], "", 1).0;
-    assert!(table.starts_with("shard low: ") && table.ends_with("\nhealthy shards: 1 of 2\n"), "{table}");
+    assert!(table.starts_with("NOT HEALTHY: 1 of 2 shards are healthy\n\nshard low: "), "{table}");
     assert_eq!(safety(), was_safe);
 
     // A watch outlasts the shard that it was given.

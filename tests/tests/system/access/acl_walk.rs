@@ -241,6 +241,7 @@ fn statements() -> Vec<(Needs, &'static str, String)> {
             ShowTopic::History { .. } => (NoKey, "acl|log"),
             ShowTopic::SlowLog => (ReadAll, "slowlog|get"),
             ShowTopic::Scripts => (ReadAll, "script|show"),
+            ShowTopic::Queues => (ReadAll, "scan sscan llen lindex zrange hget"),
             _ => (NoKey, "info"),
         };
         (needs, command, format!("SHOW {}", topic.keyword()))

@@ -19,7 +19,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const PATHS: [&str; 4] = ["/", "/console.js", "/api/status", "/api/history"];
+const PATHS: [&str; 5] = ["/", "/console.js", "/api/status", "/api/history", "/api/queues"];
 
 /// Sends a request with these header lines, and returns the status code and the whole response.
 fn exchange(mut stream: impl Read + Write, path: &str, headers: &str) -> (u16, String) {
@@ -78,15 +78,17 @@ fn console_takes_no_idle_time_for_recovery_time() {
 #[test]
 fn console_obeys_users_and_throttles_guesses() {
     let folder = tempfile::tempdir().unwrap();
-    let users = "user admin on >admin ~* +@all\nuser watcher on >a:b +info\nuser app on >app ~* +get\n";
+    let users = "user admin on >admin ~* +@all\nuser watcher on >a:b +info\nuser app on >app ~* +get\n\
+        user tenant on >tenant ~bull:* +@all\n";
     let file = secret(folder.path(), "users", users);
     let server = Server::start(&["--metrics-listen", "127.0.0.1:0", "--acl-file", file.to_str().unwrap()]);
     let codes = |headers: &str| PATHS.map(|path| get(&server, path, headers).0);
-    assert_eq!(codes("Host: localhost"), [401; 4]);
-    assert_eq!(codes("Host: localhost\r\nAuthorization: Basic ???"), [401; 4]);
-    assert_eq!(codes(&basic("db1.example", "admin:admin")), [200; 4]);
-    assert_eq!(codes(&basic("db1.example", "watcher:a:b")), [200, 200, 200, 403]);
-    assert_eq!(codes(&basic("db1.example", "app:app")), [403; 4]);
+    assert_eq!(codes("Host: localhost"), [401; 5]);
+    assert_eq!(codes("Host: localhost\r\nAuthorization: Basic ???"), [401; 5]);
+    assert_eq!(codes(&basic("db1.example", "admin:admin")), [200; 5]);
+    assert_eq!(codes(&basic("db1.example", "watcher:a:b")), [200, 200, 200, 403, 403]);
+    assert_eq!(codes(&basic("db1.example", "app:app")), [403; 5]);
+    assert_eq!(codes(&basic("db1.example", "tenant:tenant")), [200, 200, 200, 200, 403]);
     assert_eq!(["/metrics", "/live"].map(|path| get(&server, path, "Host: localhost").0), [200; 2]);
 
     login(server.wire(), "admin").say("ACL LOAD");
@@ -132,6 +134,7 @@ fn console_is_no_way_around_client_certificates() {
 #[ignore = "needs chromium"]
 fn browser_shows_recovery_and_trouble() {
     const FULL: &str = "document.querySelectorAll('#map .full').length";
+    const MAP: &str = "document.getElementById('map').checkVisibility()";
     const HOSTILE: &str = "<img src=x onerror=alert(1)>";
     let shows = |id: &str, text: &str| format!("document.getElementById('{id}').textContent.includes('{text}')");
     let _watchdog = Watchdog::minutes(10, "browser_shows_recovery_and_trouble");
@@ -142,10 +145,14 @@ fn browser_shows_recovery_and_trouble() {
         Cluster::start_each([&options, &options, &[&options[..], &["--metrics-listen", &console]].concat()]);
     cluster.leader();
     cluster.wire(3).insist(&[b"STATEMENT", format!("BACKUP TO '{HOSTILE}'").as_bytes()]);
+    cluster.wire(3).insist(&[b"SADD", b"queues", HOSTILE.as_bytes()]);
 
     let mut browser = Browser::open(&format!("http://{console}/"));
     browser.wait_until(&shows("state", "serving"));
     browser.wait_until(&shows("history", HOSTILE));
+    browser.wait_until(&shows("queues", &format!("{HOSTILE} Sidekiq0")));
+    browser.wait_until(&format!("{} && {}", shows("overview", "Least free disk"), shows("overview", " ago")));
+    browser.wait_until(&format!("!{} && {MAP} == false", shows("replicas", "–")));
     browser.wait_until("document.images[0].naturalWidth > 0");
     cluster.kill9(3);
     browser.wait_until(&shows("state", "no answer"));
@@ -158,14 +165,14 @@ fn browser_shows_recovery_and_trouble() {
     cluster.restart(3);
     cluster.wire(3).insist_on("STRLEN secret:0");
 
-    browser.wait_until(&format!("{} && {FULL} > 0 && {FULL} < 64", shows("caption", "received from replica")));
+    browser.wait_until(&format!("{} && {MAP} && {FULL} > 0 && {FULL} < 64", shows("caption", "received from replica")));
     browser.wait_until(&format!("{} && {FULL} == 64", shows("recovery-state", "up to date")));
     browser.wait_until(&shows("recovery", "First answer"));
     browser.wait_until(&shows("history", "bytes from replica"));
     browser.wait_until(&shows("history", "is the leader"));
     browser.wait_until(&format!(
         "document.querySelectorAll('#replicas .good').length == 3 && {}",
-        shows("totals", "1,200")
+        shows("totals", "1,201")
     ));
     for command in ["SET k v", "GET k"] {
         cluster.wire(3).insist_on(command);

@@ -4,6 +4,7 @@ import { bytes, chart, compact, count, duration, element, fact, fill } from "./v
 
 /** Number of samples in a chart, one per second. */
 const SAMPLES = 300;
+const QUEUE_PAUSE_MS = 5000;
 const COUNTERS = {
   "all requests": "skink_requests_total",
   "read requests": "skink_read_seconds_count",
@@ -40,14 +41,17 @@ async function get(path) {
   throw new ([401, 403].includes(response.status) ? Refused : Error)((await response.text()).trim());
 }
 
-/** Calls `step` again and again; it returns the pause in milliseconds. Retrying a wrong password would be throttled. */
+/**
+ * Calls `step` again and again. It returns the pause in milliseconds, and so may `onError`. Retrying a wrong password
+ * would be throttled.
+ */
 async function repeat(step, onError) {
   for (;;) {
     let pause = 300;
     try {
       pause = await step();
     } catch (error) {
-      onError(error);
+      pause = onError(error) || pause;
       if (error instanceof Refused) return;
     }
     await new Promise((resolve) => setTimeout(resolve, pause));
@@ -59,16 +63,48 @@ function showState(text, color) {
   byId("state").className = `pill ${color}`;
 }
 
-function showReplicas({ replica, replicas, alarms }) {
+const fraction = (part, all) => `${count((100 * part) / (all || 1))} %`;
+const age = (seconds) => (seconds ? duration(seconds * 1e3) : "0 s");
+
+/** Shows what an operator asks first. Of disk and memory, that is the replica with the least to spare. */
+function showOverview({ replicas, vitals, alarms, last_backup_age_seconds: backup, sharding }) {
+  const tile = (name, value, detail, color) =>
+    element("div", "", element("dt", "", name), element("dd", color || "", value, element("small", "", detail)));
+  const worst = (cost) => Object.entries(vitals).sort(([, a], [, b]) => cost(b) - cost(a))[0] ?? [];
+  const [diskAt, disk] = worst((it) => -(it.disk_free_bytes ?? Infinity));
+  const [memoryAt, memory] = worst((it) => it.memory_bytes / it.memory_budget_bytes);
+  const serving = replicas.filter((it) => STATE_COLORS[it.state] === "good").length;
+  const isDiskLow = alarms.some(({ alarm }) => ["low_disk", "disk_full"].includes(alarm));
+  fill("overview", [
+    tile(sharding ? "Replicas of this shard" : "Replicas", `${serving} of ${replicas.length} serving`,
+      `${alarms.length || "no"} alarm${alarms.length === 1 ? "" : "s"}`,
+      serving === replicas.length && !alarms.length ? "good" : "bad"),
+    disk?.disk_bytes && tile("Least free disk", bytes(disk.disk_free_bytes),
+      `of ${bytes(disk.disk_bytes)}, replica ${diskAt}`, isDiskLow && "bad"),
+    memory && tile("Most memory in use", bytes(memory.memory_bytes),
+      `of ${bytes(memory.memory_budget_bytes)}, replica ${memoryAt}`),
+    tile("Last backup", backup === null ? "none recorded" : `${age(backup)} ago`, "of any replica",
+      backup === null && "busy"),
+  ].filter(Boolean));
+}
+
+function showReplicas({ replica, replicas, vitals, alarms }) {
   const row = (it) => {
     const own = alarms.filter((alarm) => alarm.replica === it.replica).map((alarm) => pill(alarm.alarm, "bad"));
     const known = (text) => (it.state === "unreachable" ? "–" : text);
+    const lag = STATE_COLORS[it.state] === "busy" ? ` lag ${count(+it.lag)}` : "";
+    const figures = vitals[it.replica] ?? {};
+    const figure = (value, format) => cell("number", value == null ? "–" : format(value));
+    const share = (part, all) => figure(part, () => `${bytes(part)} (${fraction(part, all)})`);
     return element("tr", "",
       cell("", it.replica, element("span", "dim", it.replica === replica ? " (this one)" : "")),
+      cell("", pill(it.state, STATE_COLORS[it.state] ?? "bad"), element("span", "dim", lag)),
       cell("", known(it.role)),
-      cell("", pill(it.state, STATE_COLORS[it.state] ?? "bad")),
-      cell("number", known(count(+it.executed))),
-      cell("number", known(count(+it.lag))),
+      share(figures.disk_free_bytes, figures.disk_bytes),
+      share(figures.memory_bytes, figures.memory_budget_bytes),
+      figure(figures.requests_per_second, count),
+      figure(figures.clients, count),
+      figure(figures.cpu_percent, (value) => fraction(value, 100)),
       cell("dim", ...(own.length ? own : [known("none")])));
   };
   fill("replicas", replicas.map(row));
@@ -114,9 +150,13 @@ function shardNotices({ shards, unassigned, step_error, map_error }) {
 const describeRepair = ({ kind, file, finished }) => `${file} (${kind} ${finished ? "repaired" : "under repair"})`;
 
 /** Shows the signs of trouble and the alarms. Returns the color of the worst, if there is any. */
-function showTrouble({ recent, alarms, repairs, cluster_version, max_cluster_version, deliveries_open, sharding }) {
+function showTrouble(status) {
+  const { recent, alarms, repairs, cluster_version, max_cluster_version, deliveries_open, sharding } = status;
   const notices = alarms.map(({ replica, alarm, detail, action }) =>
     ["bad", `Replica ${replica}, ${alarm}:`, `${detail}. To fix it, ${action}.`]);
+  for (const { replica } of status.replicas.filter((it) => it.state === "unreachable")) {
+    notices.push(["bad", `Replica ${replica} is unreachable.`, "Start it or repair the network, and stop no other."]);
+  }
   if (sharding) notices.push(...shardNotices(sharding));
   const sign = (name, value, color, advice) => {
     if (color) notices.push([color, `${name}: ${value}.`, advice]);
@@ -192,19 +232,22 @@ async function pollStatus() {
   const name = `${shards.length ? `shard ${shards[0].name}, ` : ""}replica ${status.replica}`;
   document.title = `Skink ${name}: ${summary}`;
   fill("name", [name]);
+  fill("queues-scope", [shards.length ? " of this shard" : ""]);
   showState(summary, color ? trouble ?? color : "bad");
   fill("totals", [
     fact("Keys", count(status.keys)),
     fact("Data", bytes(status.live_bytes)),
-    fact("Clients", count(status.clients)),
     fact("Uptime", duration(status.uptime_seconds * 1e3)),
     fact("Version", status.version),
   ]);
+  showOverview(status);
   showShards(shards);
   showReplicas(status);
   showRecovery(status.recovery);
   showSegments(status.segments);
-  return status.recovery.state === "up to date" ? 1000 : 200;
+  const isRecovering = status.recovery.state !== "up to date";
+  document.body.classList.toggle("recovering", isRecovering);
+  return isRecovering ? 200 : 1000;
 }
 
 function showOffline(error) {
@@ -258,6 +301,32 @@ async function pollMetrics() {
   return 1000;
 }
 
+/** Each answer pins a state, which can delay writes. So this asks rarely, and not while nobody looks. */
+async function pollQueues() {
+  if (document.hidden) return 1000;
+  const rows = await (await get("api/queues")).json();
+  const queues = rows.filter((it) => !it.warning);
+  const figure = (value, format, color = "") => cell(`number ${color}`, value === null ? "" : format(value));
+  const row = (it) => element("tr", "",
+    cell("", it.queue, " ", element("small", "", it.library + (it.db ? `, database ${it.db}` : ""))),
+    figure(it.waiting, count),
+    figure(it.oldest_seconds, age),
+    figure(it.delayed, count),
+    figure(it.active, count),
+    figure(it.failed, count, it.failed ? "bad" : ""));
+  fill("queues", queues.map(row));
+  byId("queue-table").hidden = !queues.length;
+  const notes = [!queues.length && "none of BullMQ, Sidekiq, Celery or RQ", ...rows.map((it) => it.warning)];
+  fill("queues-note", [notes.filter(Boolean).join("; ")]);
+  return QUEUE_PAUSE_MS;
+}
+
+function showQueueError(error) {
+  byId("queue-table").hidden = true;
+  fill("queues-note", [error instanceof TypeError ? "no answer" : error.message]);
+  return QUEUE_PAUSE_MS;
+}
+
 let events = [];
 
 function showHistory() {
@@ -281,5 +350,6 @@ async function pollHistory() {
 
 byId("filter").addEventListener("change", showHistory);
 repeat(pollStatus, showOffline);
+repeat(pollQueues, showQueueError);
 repeat(pollMetrics, console.error);
 repeat(pollHistory, (error) => error instanceof Refused && fill("history-note", [error.message]));

@@ -63,6 +63,7 @@ pub use execution::pending::PendingWrite;
 pub(crate) use execution::stepwise::Stepwise;
 pub(crate) use execution::write_set::{MAX_WRITE_SET_LEN, WriteSet};
 pub(crate) use execution::{evaluate_in_place, evaluate_locally, evaluate_with_work};
+pub use family::amount::Amount;
 pub use family::bitmap::BitmapCommand;
 pub use family::database::{DatabaseCommand, Flush};
 pub use family::delivery::DeliveryCommand;

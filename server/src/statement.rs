@@ -16,6 +16,7 @@
 //! DELETE WHERE <keys> [ORDER BY ..] [LIMIT 10];
 //! INCREMENT 'visits' [BY -5];
 //! CREATE | UPDATE | UPSERT 'user:1' SET name = 'Ann', age = 30 [EXPIRE ..] [IF REVISION = 42];
+//! UPDATE | UPSERT 'user:1' SET age = age + 1, credit = credit - 2.50;
 //! READ name, age FROM 'user:1';   DELETE age FROM 'user:1' [IF REVISION = 42];
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;

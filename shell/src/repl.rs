@@ -1,4 +1,4 @@
-//! `skink shell`: runs statements and Redis commands from a terminal, a pipe or the command line.
+//! `skink shell`: runs statements, SQL queries and Redis commands from a terminal, a pipe or the command line.
 //!
 //! ```text
 //! text (editor, stdin, -c, .read) -> Splitter -> Unit -> Session -> request -> reply -> View -> stdout
@@ -29,6 +29,7 @@ mod script;
 mod selection;
 mod session;
 mod split;
+mod sql;
 mod survey;
 mod syntax;
 mod transaction;
@@ -102,6 +103,9 @@ pub enum ShellError {
     /// The server answered a request of a cursor with an error.
     #[error("{0}")]
     Refused(String),
+    /// A query failed.
+    #[error(transparent)]
+    Query(#[from] sql::QueryError),
     /// A streamed result ended early.
     #[error("the result is incomplete: it stopped after {rows} rows")]
     Incomplete {

@@ -43,8 +43,12 @@ const NESTED_LAYERS: [&[&str]; 4] = [
 ];
 
 /// The files that may contain unsafe blocks. Each explains why at its top.
-const UNSAFE_FILES: [&str; 3] =
-    ["engine/src/env/map.rs", "server/src/net/send_queue.rs", "server/src/script/lua/direct.rs"];
+const UNSAFE_FILES: [&str; 4] = [
+    "engine/src/env/map.rs",
+    "server/src/net/send_queue.rs",
+    "server/src/script/lua/direct.rs",
+    "shell/src/repl/sql/virtual_table.rs",
+];
 
 // These words are split so that this file does not match its own checks.
 const UNSAFE: &str = concat!("un", "safe");

@@ -29,6 +29,7 @@ pub mod library;
 pub(crate) mod script_index;
 
 // What families share.
+pub(super) mod amount;
 mod chunks;
 pub mod collection;
 pub(super) mod double;

@@ -4,13 +4,13 @@
 //! reach a key that is not checked. The flags in its row state what any other request needs.
 
 use crate::redis::{
-    AdminRequest, CommandSpec, ConnectionRequest, Flags, LocalRequest, PubSubRequest, Request, ScriptRequest,
-    SubscriptionKind, table,
+    AdminRequest, CommandSpec, ConnectionRequest, Flags, KeySelection, LocalRequest, PubSubRequest, Request,
+    ScriptRequest, SnapshotRequest, SubscriptionKind, table,
 };
-use crate::statement::{Search, ShowTopic, Statement, StatementKind};
+use crate::statement::{Search, ShowTopic, Statement, StatementKind, read_command};
 use bytes::Bytes;
 use skink_engine::command::{
-    self, Access, Action, Command, Expiry, Footprint, Pattern, Plan, Range, RangeQuery, RowOperation, Usage,
+    self, Access, Action, Command, Expiry, Footprint, Pattern, Plan, Range, RangeQuery, RowCommand, RowOperation, Usage,
 };
 use smallvec::SmallVec;
 
@@ -117,6 +117,7 @@ impl<'a> Needs<'a> {
             ConnectionRequest::Local(LocalRequest::PubSub(PubSubRequest::Subscribe(kind, names))) => {
                 needs.and_channels(*kind, names)
             }
+            ConnectionRequest::Snapshot(request) => needs.and_snapshot(request),
             // Only a user with all channels may subscribe to this pattern.
             ConnectionRequest::Admin(AdminRequest::FetchMessages(_)) => {
                 needs.channels.push((SubscriptionKind::Pattern, b"*"));
@@ -178,6 +179,28 @@ impl<'a> Needs<'a> {
         needs
     }
 
+    /// Adds the needs of a request on a snapshot. Each is checked by itself, because the user may change in between.
+    fn and_snapshot(mut self, request: &'a SnapshotRequest) -> Needs<'a> {
+        match request {
+            SnapshotRequest::Begin => self.commands.push("scan"),
+            SnapshotRequest::Read { name, command } => {
+                self.commands.push(name);
+                return self.and_keys_of(command);
+            }
+            SnapshotRequest::Scan(scan) => {
+                self.commands
+                    .extend(READ_WHERE.iter().copied().chain(scan.contents.iter().map(|it| read_command(*it))));
+                match &scan.keys {
+                    KeySelection::Range(query) => self.keys.push((Keys::of_query(query), KeyAccess::READ)),
+                    KeySelection::Named(keys) => {
+                        self.keys.extend(keys.iter().map(|it| (Keys::One(it), KeyAccess::READ)))
+                    }
+                }
+            }
+        }
+        self
+    }
+
     /// Returns the needs of a search, and of each page of its cursor. Even a count reveals what the fields hold.
     pub(crate) fn of_search(search: &'a Search) -> Needs<'a> {
         let mut needs = Needs::commands(&["scan", "hget"]);
@@ -214,7 +237,13 @@ impl<'a> Needs<'a> {
                 return [Needs::commands(&["multi"]), Needs::commands(&["exec"])].into_iter().chain(inner).collect();
             }
         };
-        vec![Needs::commands(names).and_keys_of(command)]
+        let mut needs = Needs::commands(names);
+        if let Action::Row(RowCommand { operation: RowOperation::Set { increments, .. }, .. }) = &command.action
+            && !increments.is_empty()
+        {
+            needs.commands.push("hincrby");
+        }
+        vec![needs.and_keys_of(command)]
     }
 
     pub(crate) fn and_read_all_keys(mut self) -> Needs<'a> {

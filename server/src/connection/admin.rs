@@ -7,6 +7,7 @@ pub(super) mod acl;
 pub(super) mod audit;
 pub(super) mod backup;
 pub(super) mod export;
+mod key_scan;
 pub(super) mod lease;
 pub(super) mod settings;
 

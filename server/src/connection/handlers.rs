@@ -93,6 +93,7 @@ impl Connection {
             R::Statement { text, reply } => self.execute_statements(text, reply),
             R::Resume => self.await_resumption(),
             R::CursorNext => self.read_cursor(),
+            R::Snapshot(request) => self.read_snapshot(request),
         }
     }
 
@@ -453,6 +454,15 @@ impl Connection {
             }
         };
         export::begin(&mut self.export, &self.context, &mut self.pipeline, selection);
+    }
+
+    fn read_snapshot(&mut self, request: redis::SnapshotRequest) {
+        let Some(database) = self.database() else { return self.pipeline.error(self.caller().no_database()) };
+        if !self.watches.is_empty() {
+            return self.pipeline.error("ERR a snapshot cannot be read during a WATCH; send UNWATCH first");
+        }
+        let view = (database, self.session.stale_reads());
+        export::execute_on_snapshot(request, view, &mut self.export, &self.context, &mut self.pipeline);
     }
 
     fn read_cursor(&mut self) {

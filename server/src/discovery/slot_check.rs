@@ -108,6 +108,8 @@ impl Reach {
     pub(crate) fn of_request(spec: &CommandSpec, request: &Request<Plan>) -> Reach {
         let named = Reach::from(Slots::of(Needs::of_request(spec, request).named_keys()));
         named.and(match request {
+            // A snapshot has the slots that the shard owned when it was taken, and checks its reads against those.
+            Request::Connection(ConnectionRequest::Snapshot(_), _) => return Reach::default(),
             Request::Execute { command, .. } => Reach::besides_keys(command.command()),
             Request::Script { database, .. } => Reach::of_database(*database),
             Request::Connection(ConnectionRequest::Local(LocalRequest::Select(database)), _) => {

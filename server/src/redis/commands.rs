@@ -15,6 +15,7 @@ mod list;
 mod records;
 pub(super) mod script;
 mod set;
+pub(super) mod snapshot;
 mod sort;
 mod sorted_set;
 mod stream;

@@ -70,7 +70,7 @@ pub(super) fn advice(name: &str) -> &'static str {
              export --format resp | redis-cli --pipe`"
         }
         "cluster" => {
-            "see CLUSTER HELP. Slots are fixed until `skink split`, shards find each other through --shard-map, and \
+            "see CLUSTER HELP. Slots move with `skink slots move`, shards find each other through --shard-map, and \
              replicas elect their leader and change with REPLICA ADD and REPLICA REMOVE"
         }
         _ => "see COMMAND LIST, or docs/reference/differences.md",

@@ -3,7 +3,7 @@
 use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
 use super::{
     AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape, SlotRequest,
-    TrackingRequest,
+    SnapshotRequest, TrackingRequest,
 };
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
@@ -115,6 +115,8 @@ pub enum ConnectionRequest {
     },
     /// `STATEMENT NEXT`: the next page of the connection's cursor.
     CursorNext,
+    /// `STATEMENT SNAPSHOT`, `SCAN` and `CALL`.
+    Snapshot(SnapshotRequest),
     /// `BACKUP`.
     Backup(BackupRequest),
     /// No client sends this. It waits on behalf of the connection's held request, and then passes that to the gate again.

@@ -35,6 +35,13 @@ pub struct StatementError {
     caret: usize,
 }
 
+impl StatementError {
+    /// Creates an error at a byte offset of `text`, without a hint.
+    pub fn new(text: &[u8], offset: usize, message: impl Into<String>) -> StatementError {
+        Failure::new(offset, message).into_error(text)
+    }
+}
+
 impl std::error::Error for StatementError {}
 
 impl fmt::Display for StatementError {

@@ -1,7 +1,7 @@
 //! The statement parser. It uses no recursion, and one token of lookahead except to tell fields from keys.
 
 use super::error::Failure;
-use super::terms::{field, key, value};
+use super::terms::{NewValue, field, key, new_value, value};
 use super::token::{Token, Tokens, shown};
 use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
@@ -11,6 +11,7 @@ use skink_engine::command::{
     RowCommand, RowOperation, StringCommand, Unmet,
 };
 use skink_engine::position::Revision;
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -141,13 +142,24 @@ fn put(tokens: &mut Tokens<'_>, mode: PutMode) -> Result<Command, Failure> {
         return Ok(Put { expiry, condition, ..put }.into());
     }
     tokens.require_keyword("SET")?;
-    let entries = list(tokens, "fields", |tokens| {
-        let field = field(tokens)?;
+    let (mut entries, mut increments, mut is_sum) = (Vec::new(), Vec::new(), HashMap::new());
+    let assignment: Rule<_> = |tokens| {
+        let (offset, field) = (tokens.peek()?.1, field(tokens)?);
         tokens.require_symbol("=")?;
-        Ok((field, value(tokens)?))
-    })?;
+        Ok((offset, new_value(tokens, &field)?, field))
+    };
+    for (offset, new_value, field) in list(tokens, "fields", assignment)? {
+        let is_increment = matches!(new_value, NewValue::Sum(_));
+        if is_sum.insert(field.clone(), is_increment).is_some_and(|earlier| earlier || is_increment) {
+            return Err(Failure::new(offset, "a field that is added to must be named only once in SET"));
+        }
+        match new_value {
+            NewValue::Constant(value) => entries.push((field, value)),
+            NewValue::Sum(amount) => increments.push((field, amount)),
+        }
+    }
     let (expiry, revision) = options(tokens, mode, revision)?;
-    Ok(RowCommand { key, operation: RowOperation::Set { entries, mode, revision, expiry } }.into())
+    Ok(RowCommand { key, operation: RowOperation::Set { entries, increments, mode, revision, expiry } }.into())
 }
 
 /// Parses the optional `EXPIRE` and `IF` of a write, in either order.

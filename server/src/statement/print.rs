@@ -108,9 +108,10 @@ fn put_text(put: &Put) -> Option<String> {
 fn row_text(command: &RowCommand) -> Option<String> {
     let key = Literal(&command.key);
     Some(match &command.operation {
-        RowOperation::Set { entries, mode, revision, expiry } => {
+        RowOperation::Set { entries, increments, mode, revision, expiry } => {
             let entries = entries.iter().map(|(field, value)| format!("{} = {}", Literal(field), Literal(value)));
-            let change = format!("{key} SET {}", Vec::from_iter(entries).join(", "));
+            let sums = increments.iter().map(|(field, amount)| format!("{0} = {0} + {amount}", Literal(field)));
+            let change = format!("{key} SET {}", Vec::from_iter(entries.chain(sums)).join(", "));
             write_text(*mode, &change, *expiry, revision.map(Condition::RevisionIs).as_ref())?
         }
         RowOperation::Delete { fields, revision } => {

@@ -1,9 +1,11 @@
 //! The parsers for keys, fields and values.
 
 use super::error::Failure;
+use super::literal::Field;
 use super::search::Operand;
-use super::token::{Token, Tokens};
+use super::token::{Token, Tokens, shown};
 use bytes::Bytes;
+use skink_engine::command::Amount;
 
 /// Maximum number of keys in a text, equal to the argument limit. A short key takes 20 times its length in memory.
 const MAX_KEYS_PER_TEXT: usize = 1 << 20;
@@ -35,6 +37,46 @@ fn count_name(tokens: &mut Tokens<'_>, offset: usize) -> Result<(), Failure> {
 pub(super) fn value(tokens: &mut Tokens<'_>) -> Result<Bytes, Failure> {
     let (Operand::Number(value) | Operand::Text(value)) = operand(tokens)?;
     Ok(value)
+}
+
+/// What `SET` assigns to a field.
+pub(super) enum NewValue {
+    Constant(Bytes),
+    /// The field's own value plus this amount.
+    Sum(Amount),
+}
+
+/// Parses the right side of an assignment to `field`: a value, or the same field plus or minus a number.
+pub(super) fn new_value(tokens: &mut Tokens<'_>, field: &[u8]) -> Result<NewValue, Failure> {
+    let mut ahead = tokens.clone();
+    let (first, offset) = ahead.require("a value", |token| Some(token.clone()))?;
+    let invalid = || {
+        let name = shown(Field(field).to_string().as_bytes());
+        Failure::new(offset, "SET can only add a number of at most 18 digits to the same field, or subtract one")
+            .hint(format!("write {name} = {name} + 1"))
+    };
+    // The lexer takes `age-1` for one word, and `age -1` for two.
+    if let Token::Word(word) = first
+        && let Some(amount) = word.strip_prefix(field).filter(|rest| rest.starts_with(b"-")).and_then(Amount::parse)
+        && !is_decimal(field)
+    {
+        *tokens = ahead;
+        return Ok(NewValue::Sum(amount));
+    }
+    let amount = match ahead.require("an operator", |token| Some(token.clone())).map(|(token, _)| token) {
+        Ok(Token::Word(word @ [b'-', ..])) => Amount::parse(word),
+        Ok(Token::Stray(sign @ (b'+' | b'-'))) => Amount::parse(ahead.number("a number")?.0.as_bytes())
+            .and_then(|amount| if sign == b'-' { amount.negated() } else { Some(amount) }),
+        Ok(Token::Stray(b'*' | b'|' | b'%') | Token::Word([b'/', ..])) => None,
+        _ => return value(tokens).map(NewValue::Constant),
+    };
+    let is_same_field = match &first {
+        Token::Word(word) => *word == field && !is_decimal(word),
+        Token::Text(text) => text == field,
+        _ => false,
+    };
+    *tokens = ahead;
+    amount.filter(|_| is_same_field).map(NewValue::Sum).ok_or_else(invalid)
 }
 
 /// Parses a number or a string.

@@ -9,6 +9,8 @@ pub enum ErrorCode {
     Generic,
     /// `CLUSTERDOWN`: the replica cannot reach a quorum, or no shard serves the slot.
     ClusterDown,
+    /// `CONDITIONFAILED`: the `IF` of a statement does not hold.
+    ConditionFailed,
     /// `CROSSSLOT`: the keys of the request have different slots.
     CrossSlot,
     /// `LOADING`: the server is starting.
@@ -23,6 +25,8 @@ pub enum ErrorCode {
     NoPerm,
     /// `NOSCRIPT`: there is no such script.
     NoScript,
+    /// `NOTFOUND`: a statement needs a key that does not exist.
+    NotFound,
     /// `SYNTAX`: a statement cannot be parsed.
     Syntax,
     /// `TRYAGAIN`: the request was not executed, and may succeed later.
@@ -43,6 +47,7 @@ impl ErrorCode {
         match error.split_once(' ').map_or(error, |(code, _)| code) {
             "ERR" => ErrorCode::Generic,
             "CLUSTERDOWN" => ErrorCode::ClusterDown,
+            "CONDITIONFAILED" => ErrorCode::ConditionFailed,
             "CROSSSLOT" => ErrorCode::CrossSlot,
             "LOADING" => ErrorCode::Loading,
             "MOVED" => ErrorCode::Moved,
@@ -50,6 +55,7 @@ impl ErrorCode {
             "NOGROUP" => ErrorCode::NoGroup,
             "NOPERM" => ErrorCode::NoPerm,
             "NOSCRIPT" => ErrorCode::NoScript,
+            "NOTFOUND" => ErrorCode::NotFound,
             "SYNTAX" => ErrorCode::Syntax,
             "TRYAGAIN" => ErrorCode::TryAgain,
             "UNCERTAIN" => ErrorCode::Uncertain,

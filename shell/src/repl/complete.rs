@@ -1,16 +1,18 @@
-//! Completion of keywords, Redis commands, dot commands and keys.
+//! Completion of keywords, Redis commands, dot commands, keys and tables.
 
 use super::dot::DOT_COMMANDS;
+use super::keys::Wanted;
 use super::render::Mode;
 use super::split::STATEMENT_KEYWORDS;
-use super::syntax::{self, INNER_KEYWORDS, Kind, Language, Token};
+use super::syntax::{self, INNER_KEYWORDS, Kind, Language, QUERY_KEYWORDS, Token};
 use bytes::Bytes;
+use skink_engine::key::ValueType;
 use skink_server::redis::table;
 use skink_server::resp::split_inline;
 use skink_server::statement::{Literal, is_printable};
 
-/// Returns some of the keys that start with a prefix.
-pub type KeySource<'a> = &'a dyn Fn(&[u8]) -> Vec<Vec<u8>>;
+/// Returns some of the keys, or of their parts, that start with a prefix.
+pub type KeySource<'a> = &'a dyn Fn(&[u8], Wanted) -> Vec<Vec<u8>>;
 
 /// Returns the offset of the token at the end of `text`, and the texts that may replace it. Returns `None` where
 /// nothing is ever completed, as in a value or a comment.
@@ -26,6 +28,7 @@ pub fn completions(text: &str, keys: KeySource<'_>) -> Option<(usize, Vec<String
     let candidates = match unit.first().map(|first| syntax::language(first.text)) {
         None if typed.text.is_empty() => return None,
         None => matching(&typed, first_words().chain(DOT_COMMANDS)),
+        Some(Language::Statement) if unit.iter().any(Token::starts_query) => in_query(&unit, &typed, keys)?,
         Some(Language::Statement) => in_statement(&unit, &typed, keys)?,
         Some(Language::Command) => in_command(&unit, &typed, keys)?,
         Some(Language::Dot) => in_dot_command(&unit, &typed)?,
@@ -49,6 +52,41 @@ fn matching(typed: &Token<'_>, words: impl IntoIterator<Item = &'static str>) ->
     words
 }
 
+fn in_query(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Option<Vec<String>> {
+    let functions = ValueType::COLLECTIONS.map(ValueType::name);
+    let is_table = matches!(unit, [.., last] if last.is_any(&["FROM", "JOIN"]))
+        || matches!(unit, [only] if only.is_any(&["DESCRIBE"]));
+    let is_argument = matches!(unit, [.., function, last] if function.is_any(&functions) && last.is_any(&["("]));
+    let prefix = typed.text.get(1..).unwrap_or_default().replace("''", "'");
+    let patterns = || {
+        let pattern = |part: &Vec<u8>| {
+            let is_prefix = part.ends_with(b":") && !is_argument;
+            // The key of a collection is completed part by part, so its quote stays open.
+            let is_open = part.ends_with(b":") && is_argument && part.len() > prefix.len();
+            let text = Literal(&[&part[..], if is_prefix { &b"%"[..] } else { b"" }].concat()).to_string();
+            if is_open { text[..text.len() - 1].to_string() } else { text }
+        };
+        let mut parts = keys(prefix.as_bytes(), Wanted::Parts);
+        if prefix.ends_with(':') && !is_argument && !parts.is_empty() {
+            parts.retain(|part| part.ends_with(b":") && part.len() > prefix.len());
+            parts.insert(0, prefix.clone().into());
+        }
+        Vec::from_iter(parts.iter().map(pattern))
+    };
+    let named = |start: &str| {
+        let names = functions.iter().map(|name| format!("{name}(")).chain(["keys".to_string()]);
+        Vec::from_iter(names.filter(|name| name.starts_with(&start.to_ascii_lowercase())))
+    };
+    Some(match typed.kind {
+        Kind::OpenText if (is_table || is_argument) && typed.text.starts_with('\'') => patterns(),
+        Kind::OpenText | Kind::Number => return None,
+        _ if is_table && typed.text.is_empty() => [patterns(), named("")].concat(),
+        _ if is_table => named(typed.text),
+        _ if typed.text.is_empty() => return None,
+        _ => matching(typed, INNER_KEYWORDS.into_iter().chain(QUERY_KEYWORDS)),
+    })
+}
+
 fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Option<Vec<String>> {
     let previous = unit.last()?;
     // What a comparison starts with: `KEY` or a field.
@@ -67,7 +105,7 @@ fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> O
     Some(match typed.kind {
         Kind::OpenText | Kind::Word if takes_key && (typed.text.is_empty() || typed.text.starts_with('\'')) => {
             let prefix = typed.text.get(1..).unwrap_or_default().replace("''", "'");
-            keys(prefix.as_bytes()).iter().map(|key| Literal(key).to_string()).collect()
+            keys(prefix.as_bytes(), Wanted::Keys).iter().map(|key| Literal(key).to_string()).collect()
         }
         Kind::OpenText | Kind::Number => return None,
         _ if previous.is_any(&["SHOW"]) => matching(typed, syntax::topics()),
@@ -96,7 +134,7 @@ fn in_command(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Opt
     }
     let quote = typed.text.get(..1).filter(|_| typed.kind == Kind::OpenText).unwrap_or_default();
     let words = split_inline(&Bytes::from(format!("{}{quote}", typed.text)))?;
-    let keys = keys(words.first().map_or(&[][..], |prefix| &prefix[..]));
+    let keys = keys(words.first().map_or(&[][..], |prefix| &prefix[..]), Wanted::Keys);
     // All candidates are quoted alike, so that they keep their common prefix.
     let is_bare = quote.is_empty() && keys.iter().all(|key| needs_no_quotes(key));
     Some(keys.iter().map(|key| if is_bare { String::from_utf8_lossy(key).into_owned() } else { quoted(key) }).collect())
@@ -142,13 +180,16 @@ fn quoted(key: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, completions, split_inline};
+    use super::{Bytes, Wanted, completions, split_inline};
     use crate::repl::mistakes::ambiguity;
     use proptest::prelude::{Strategy, any, prop, prop_assert_eq, prop_oneof, proptest};
 
     fn candidates(text: &str) -> Option<String> {
         let all: [&[u8]; 5] = [b"user:1", b"user:2", b"it's", b"a b", b"a\xff"];
-        let keys = |prefix: &[u8]| all.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec()).collect();
+        let keys = |prefix: &[u8], wanted| match wanted {
+            Wanted::Parts if prefix == b"us" => vec![b"user:".to_vec()],
+            _ => all.iter().filter(|key| key.starts_with(prefix)).map(|key| key.to_vec()).collect(),
+        };
         completions(text, &keys).map(|(_, candidates)| candidates.join(" "))
     }
 
@@ -177,6 +218,12 @@ mod tests {
             ("READ a WHERE KEY BETWEEN 'a' AND 'us", "'user:1' 'user:2'"),
             ("READ name, age wh", "where"),
             ("COUNT WHERE age IS ", "NOT NULL"),
+            ("SELECT count(*) FROM 'us", "'user:%'"),
+            ("DESCRIBE 'user:", "'user:%'"),
+            ("SELECT 1 FROM keys JOIN z", "zset("),
+            ("SELECT 1 FROM list('us", "'user:"),
+            ("DELETE WHERE KEY IN (SELECT key FROM hash('user:", "'user:1' 'user:2'"),
+            ("SELECT a FROM keys gr", "group"),
             ("GET none", ""),
         ] {
             assert_eq!(candidates(text).as_deref(), Some(expected), "{text}");
@@ -198,7 +245,7 @@ mod tests {
                 "[-a/#*é\"'\\\\; ]{0,4}".prop_map(String::into_bytes),
             ]
         ) {
-            let (_, candidates) = completions("DEL ", &|_| vec![key.clone()]).unwrap();
+            let (_, candidates) = completions("DEL ", &|_, _| vec![key.clone()]).unwrap();
             let line = format!("DEL {} x", candidates[0]);
             prop_assert_eq!(ambiguity(line.as_bytes()), None);
             prop_assert_eq!(&split_inline(&Bytes::from(line)).unwrap()[1][..], &key[..]);

@@ -89,6 +89,11 @@ impl Connection {
         }
     }
 
+    /// Returns the error for reading keys on another connection, if a `SELECT` has failed.
+    pub fn database_refusal(&self) -> Option<&'static str> {
+        self.selection.refusal(b"STATEMENT")
+    }
+
     /// Returns the `HOST:PORT` of the server that was connected last.
     pub fn address(&self) -> &str {
         &self.address

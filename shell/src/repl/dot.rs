@@ -20,6 +20,8 @@ pub enum DotCommand {
     Quit,
     /// `.mode NAME`
     Mode(Mode),
+    /// `.tables [PATTERN]`
+    Tables(Vec<u8>),
     /// `.timing on|off`
     Timing(bool),
     /// `.pager on|off`
@@ -31,7 +33,8 @@ pub enum DotCommand {
 }
 
 /// Names that the editor completes.
-pub const DOT_COMMANDS: [&str; 8] = [".help", ".mode", ".pager", ".quit", ".read", ".timing", ".use", ".watch"];
+pub const DOT_COMMANDS: [&str; 9] =
+    [".help", ".mode", ".pager", ".quit", ".read", ".tables", ".timing", ".use", ".watch"];
 
 /// Parses a line that starts with a dot. The error describes the expected input.
 pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
@@ -41,8 +44,13 @@ pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
         [".help"] => Ok(DotCommand::Help(None)),
         [".help", topic, ..] => Ok(DotCommand::Help(Some((*topic).to_string()))),
         [".read"] => Err("expected .read FILE".to_string()),
-        [".read", ..] => Ok(DotCommand::Read(path(line.strip_prefix(b".read").unwrap_or(line)))),
+        [".read", ..] => {
+            Ok(DotCommand::Read(OsStr::from_bytes(argument(line.strip_prefix(b".read").unwrap_or(line))).into()))
+        }
         [".quit" | ".exit"] => Ok(DotCommand::Quit),
+        [".tables"] => Ok(DotCommand::Tables(b"%".into())),
+        [".tables", ..] => Ok(DotCommand::Tables(argument(line.strip_prefix(b".tables").unwrap_or(line)).into())),
+        [".schema", ..] => Err("there is no schema; DESCRIBE 'user:%'; shows the columns of a table".to_string()),
         [".timing", "on"] => Ok(DotCommand::Timing(true)),
         [".timing", "off"] => Ok(DotCommand::Timing(false)),
         [".timing", ..] => Err("expected .timing on or .timing off".to_string()),
@@ -71,13 +79,12 @@ fn watch(rest: &[u8]) -> Result<DotCommand, String> {
     }
 }
 
-/// Takes the rest of a line as a path, without a final semicolon or enclosing quotes.
-fn path(rest: &[u8]) -> PathBuf {
-    let path = match rest.strip_suffix(b";").unwrap_or(rest).trim_ascii() {
+/// Takes the rest of a line as one argument, without a final semicolon or enclosing quotes.
+fn argument(rest: &[u8]) -> &[u8] {
+    match rest.strip_suffix(b";").unwrap_or(rest).trim_ascii() {
         [b'\'', inner @ .., b'\''] | [b'"', inner @ .., b'"'] => inner,
         bare => bare,
-    };
-    OsStr::from_bytes(path).into()
+    }
 }
 
 fn mode(name: &str) -> Option<Mode> {
@@ -96,7 +103,7 @@ mod tests {
         assert_eq!(parse(b".exit"), Ok(DotCommand::Quit));
         assert!(parse(b".mode xml").unwrap_err().contains("csv or json"));
         assert!(parse(b".timing").unwrap_err().contains("on or"));
-        assert!(parse(b".tables").unwrap_err().contains("unknown command .tables"));
+        assert!(parse(b".indexes").unwrap_err().contains("unknown command .indexes"));
         assert_eq!(parse(b".watch 0.5 GET k"), Ok(DotCommand::Watch(Duration::from_millis(500), b" GET k".into())));
         assert!([".watch 0", ".watch -1", ".watch 1e99", ".watch 2x"].iter().all(|it| parse(it.as_bytes()).is_err()));
         assert!(parse(b".\xff").is_err());

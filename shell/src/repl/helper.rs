@@ -84,7 +84,7 @@ impl LineHelper {
         if is_pasted || table::lookup(before.trim_start().as_bytes()).is_some() {
             return None;
         }
-        let keys = |prefix: &[u8]| keys::starting_with(&self.server.0, &self.server.1, prefix);
+        let keys = |prefix: &[u8], wanted| keys::starting_with(&self.server.0, &self.server.1, prefix, wanted);
         let (start, candidates) = complete::completions(&format!("{}{before}", self.earlier), &keys)?;
         let start = start.checked_sub(self.earlier.len())?;
         let (kept, typed) = before.split_at_checked(start)?;

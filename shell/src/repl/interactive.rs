@@ -13,6 +13,7 @@ use super::pager::Pager;
 use super::script::Source;
 use super::session::{Origin, Outcome, Session};
 use super::split::{Pending, Splitter, Unit};
+use super::sql::Confirm;
 use crate::client::Connector;
 use crate::terminal::report;
 use rustix::termios::{self, InputModes, LocalModes, OptionalActions, QueueSelector, Termios};
@@ -187,9 +188,13 @@ impl Terminal {
             let origin = Source::OneLine.origin(line);
             // A pager would hold up the rest of the entry, or of a `.read` or `.watch`.
             let is_paged = self.can_page && session.uses_pager() && units.peek().is_none();
-            let outcome = match self.confirm(&unit, session.connection().shard())? {
-                true if is_paged && !matches!(unit, Unit::Dot(_)) => run_paged(session, &unit, origin, out),
-                true => session.run(&unit, origin, out),
+            let place = session.connection().shard().map_or(String::new(), |name| format!(", on shard {name} only"));
+            let effect = mistakes::destructive_effect(&unit).map(|effect| format!("{effect}{place}"));
+            let is_confirmed = effect.map_or(Ok(true), |effect| self.confirm(&effect))?;
+            let confirm = &mut |effect: &str| self.confirm(effect);
+            let outcome = match is_confirmed {
+                true if is_paged && !matches!(unit, Unit::Dot(_)) => run_paged(session, &unit, origin, confirm, out),
+                true => session.run(&unit, origin, confirm, out),
                 false => session.refuse("not confirmed, so the command was not run", origin),
             };
             match outcome {
@@ -220,11 +225,9 @@ impl Terminal {
         Ok(Outcome::Done)
     }
 
-    /// Returns whether `unit` may run, asking first if it is destructive.
-    fn confirm(&mut self, unit: &Unit, shard: Option<&str>) -> Result<bool, ShellError> {
-        let Some(effect) = mistakes::destructive_effect(unit) else { return Ok(true) };
-        let place = shard.map_or(String::new(), |name| format!(", on shard {name} only"));
-        let Input::Text(answer) = self.read_line(&format!("This {effect}{place}. Continue? [y/N] "), "")? else {
+    /// Asks whether something may run that has this effect.
+    fn confirm(&mut self, effect: &str) -> Result<bool, ShellError> {
+        let Input::Text(answer) = self.read_line(&format!("This {effect}. Continue? [y/N] "), "")? else {
             return Ok(false);
         };
         match answer.trim().to_ascii_lowercase().as_str() {
@@ -236,9 +239,15 @@ impl Terminal {
     }
 }
 
-fn run_paged(session: &mut Session, unit: &Unit, origin: Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+fn run_paged(
+    session: &mut Session,
+    unit: &Unit,
+    origin: Origin,
+    confirm: Confirm<'_>,
+    out: &mut dyn Write,
+) -> Result<Outcome, ShellError> {
     let mut pager = Pager::new(out);
-    let outcome = session.run(unit, origin, &mut pager);
+    let outcome = session.run(unit, origin, confirm, &mut pager);
     pager.finish().map_err(ShellError::Output)?;
     match outcome {
         // The user quit the pager before the end of the result.

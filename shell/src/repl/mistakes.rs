@@ -1,33 +1,41 @@
 //! Recognizes input that would not do what its author meant: comments that a command would take for arguments,
 //! characters from word processors, and SQL. It also names the commands that need a confirmation.
 
-use super::split::{Unit, is_escape};
+use super::split::{STATEMENT_KEYWORDS, Unit, is_escape};
 use bytes::Bytes;
 use skink_engine::command::{Action, Command, DatabaseCommand};
+use skink_server::redis::table;
 use skink_server::resp::split_inline;
 use skink_server::statement::{Limits, Statement, StatementError, is_printable, parse_script};
 
-const READ_HINT: &str = "there are no tables; read keys with READ 'key'; or READ WHERE KEY LIKE 'prefix%'; fields with \
-    READ field FROM 'key'; or READ field WHERE field > 1; and switch databases with .use N";
 const USE_HINT: &str =
     "the databases are numbered 0 to 15; .use N switches to one, and INFO keyspace counts their keys";
 
 /// Hints for SQL, by its first words. `_` stands for any word.
-const SQL_HINTS: [(&[&str], &str); 15] = [
-    (&["SELECT COUNT", "COUNT (", "COUNT *"], "count keys with COUNT; or COUNT WHERE KEY LIKE 'prefix%';"),
-    (&["SELECT", "WITH", "READ *", "READ FROM", "SHOW TABLES"], READ_HINT),
+const SQL_HINTS: [(&[&str], &str); 18] = [
+    (&["COUNT (", "COUNT *"], "count keys with COUNT; or SELECT count(*) FROM 'prefix%';"),
+    (&["SHOW TABLES"], ".tables lists the prefixes of the keys, each of which is a table"),
+    (&["SHOW KEYS"], "list keys with SELECT * FROM keys LIMIT 20; or their prefixes with .tables"),
+    (&["SHOW COLUMNS"], "DESCRIBE 'user:%'; shows the columns of a table"),
     (&["USE", "SHOW DATABASES", "CREATE DATABASE"], USE_HINT),
-    (&["INSERT", "REPLACE", "UPSERT INTO"], "write a key with CREATE 'key' = 'value'; or UPSERT 'key' = 'value';"),
-    (&["UPDATE _ SET"], "there are no tables; change a hash with UPDATE 'key' SET field = 'value';"),
-    (&["DELETE FROM", "DELETE *"], "there are no tables; use DELETE 'a', 'b'; or DELETE field FROM 'key';"),
+    (&["INSERT", "REPLACE", "UPSERT INTO"], "write a key with CREATE 'key' = 'value'; or CREATE 'key' SET field = 1;"),
+    (&["UPDATE _ SET _ = NULL"], "remove a field with DELETE field FROM 'key';"),
+    (
+        &["UPDATE _ SET"],
+        "write UPDATE 'key' SET field = 1; or UPDATE WHERE KEY IN (SELECT key FROM 'user:%') SET field = 1;",
+    ),
+    (
+        &["DELETE FROM", "DELETE *"],
+        "write DELETE 'a', 'b'; or DELETE WHERE KEY IN (SELECT key FROM 'user:%' WHERE ...);",
+    ),
     (&["DEL FROM _"], "delete keys with DELETE 'a', 'b'; quote 'FROM' if it is a key"),
     (&["DEL WHERE _", "UNLINK WHERE _"], "delete a range with DELETE WHERE KEY ..; quote 'WHERE' if it is a key"),
-    (&["DROP", "TRUNCATE"], "there are no tables; DELETE 'a', 'b'; deletes keys, and FLUSHDB empties a database"),
+    (&["DROP", "TRUNCATE"], "DELETE WHERE KEY LIKE 'prefix%'; deletes keys, and FLUSHDB empties a database"),
     (&["CREATE TABLE", "CREATE INDEX", "ALTER"], "there is no schema; try CREATE 'key' = 'value';"),
     (&["START", "BEGIN TRANSACTION", "BEGIN WORK"], "a transaction is BEGIN; ...; COMMIT;"),
     (&["SET _ = _"], "write SET key value, or UPSERT 'key' = 'value';"),
     (&["SET NAMES UTF8", "SET NAMES UTF8MB4"], "keys and values are bytes, so there is no character set to choose"),
-    (&["DESCRIBE", "DESC"], "there is no schema; SHOW STATUS; describes the server"),
+    (&["EXPLAIN SELECT", "EXPLAIN QUERY", "EXPLAIN WITH"], "EXPLAIN takes statements such as READ, but no queries"),
     (&["\\"], "the shell's own commands start with a dot; type .help for a list"),
 ];
 
@@ -38,7 +46,6 @@ pub fn sql_hint(text: &[u8]) -> Option<&'static str> {
     let spaced = start.replacen("COUNT(", "COUNT ( ", 1).replacen('\\', "\\ ", usize::from(start.starts_with('\\')));
     let words: Vec<&str> = spaced.split_ascii_whitespace().map(|word| word.trim_end_matches(';')).collect();
     let is_valid = match words.as_slice() {
-        ["SELECT", number] => number.parse::<i64>().is_ok() && !text.ends_with(b";"),
         ["SET", _, "=", option, ..] => {
             ["NX", "XX", "IFEQ", "IFNE", "GET", "EX", "PX", "EXAT", "PXAT", "KEEPTTL"].contains(option)
         }
@@ -53,6 +60,15 @@ pub fn sql_hint(text: &[u8]) -> Option<&'static str> {
     };
     let hint = SQL_HINTS.iter().find(|(patterns, _)| patterns.iter().any(matches));
     hint.filter(|_| !is_valid && !has_quoted_key).map(|(_, hint)| *hint)
+}
+
+/// Returns the command or keyword that an unknown first word was most likely meant to be.
+pub fn nearest_command(word: &[u8]) -> Option<String> {
+    let word = std::str::from_utf8(word).ok().filter(|word| (3..32).contains(&word.len()))?.to_ascii_uppercase();
+    let names = STATEMENT_KEYWORDS.into_iter().chain(table::all().map(|it| it.name)).map(str::to_ascii_uppercase);
+    let near = names.filter(|name| strsim::osa_distance(&word, name) == 1);
+    // Of several, prefer one that starts alike.
+    near.min_by_key(|name| (name.as_bytes()[0] != word.as_bytes()[0], name.len()))
 }
 
 /// Returns an error if the server would take a comment, a second command or an invisible character for arguments.
@@ -195,7 +211,7 @@ mod tests {
 
     #[test]
     fn valid_commands_are_not_taken_for_sql() {
-        for text in ["select 1;", "SELECT 0 FROM t", "DEL FROM t", "SET a = 1", "count(*);", "\\dt", "SET NAMES utf8"] {
+        for text in ["show tables;", "DEL FROM t", "SET a = 1", "count(*);", "\\dt", "SET NAMES utf8"] {
             assert!(sql_hint(text.as_bytes()).is_some(), "{text}");
         }
         for text in [

@@ -6,12 +6,14 @@
 //! ```
 
 mod cell;
+mod json;
 mod list;
 mod printer;
 mod redis;
 mod view;
 
 pub use cell::Cell;
+pub use json::is_json;
 pub use printer::Printer;
 pub use redis::{reply_json, reply_of_command};
 pub use view::{Grid, View, page_of_range, views};

@@ -77,7 +77,10 @@ pub fn run(
             if is_finished && source.may_be_truncated() && is_open_ended_deletion(&unit) {
                 return Err(source.locate(line, ShellError::Unterminated));
             }
-            match session.run(&unit, source.origin(line), out).map_err(|error| source.locate(line, error))? {
+            match session
+                .run(&unit, source.origin(line), &mut |_| Ok(true), out)
+                .map_err(|error| source.locate(line, error))?
+            {
                 Outcome::Done => {}
                 outcome => return Ok(outcome),
             }

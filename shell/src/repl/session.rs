@@ -7,12 +7,14 @@ use super::mistakes::{self, parse_all};
 use super::render::{Mode, Printer, View, reply_json, reply_of_command, views};
 use super::scope::Scope;
 use super::script::{self, Source};
-use super::split::{Splitter, Unit};
+use super::split::{Splitter, Unit, selects_database};
+use super::sql::{self, Confirm, QueryError};
 use super::{ShellError, cursor, help, survey, transaction};
 use crate::client::{ErrorCode, GenericError, Reply};
 use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use bytes::Bytes;
+use skink_engine::key::Space;
 use skink_server::redis::{self, Flags, table};
 use skink_server::resp::{Arguments, ProtocolError, split_inline};
 use skink_server::statement::{self, Limits, Statement, StatementError, parse_script};
@@ -32,6 +34,8 @@ const COMMAND_IN_BLOCK: &str = "SYNTAX only statements are allowed between BEGIN
     failed\nhint: end it with ROLLBACK; then use statements such as UPSERT 'key' = 'value'; or MULTI for commands";
 const STATEMENT_IN_MULTI: &str = "ERR only Redis commands are allowed between MULTI and EXEC, so the transaction has \
     failed\nhint: end it with DISCARD, then use commands such as SET key value, or BEGIN; for statements";
+const QUERY_IN_BLOCK: &str = "SYNTAX a query cannot run between BEGIN and COMMIT, so the transaction has failed\nhint: \
+    end it with ROLLBACK; then run the query by itself";
 const UNFINISHED_BLOCK: &str = "SYNTAX BEGIN has no COMMIT or ROLLBACK after it; the transaction was not executed";
 
 /// The position of a unit in its input.
@@ -89,12 +93,14 @@ pub struct Session {
     read_depth: usize,
     /// The last statement or command, if `.watch` may repeat it.
     watchable: Option<Unit>,
+    /// The number of a query such as `SELECT 1;`, until it is clear that it was not meant to switch databases.
+    doubted_database: Option<u8>,
 }
 
 impl Session {
     /// Starts a session on `connection`.
     pub fn new(connection: Connection, settings: Settings) -> Session {
-        Session { connection, settings, block: Block::Closed, read_depth: 0, watchable: None }
+        Session { connection, settings, block: Block::Closed, read_depth: 0, watchable: None, doubted_database: None }
     }
 
     /// Returns the session's connection.
@@ -121,16 +127,34 @@ impl Session {
         }
     }
 
-    /// Runs one unit and prints its result.
+    /// Runs one unit and prints its result. `confirm` is asked before the keys that a query has found are changed.
     ///
     /// # Errors
     /// Fails if the connection or the output fails. Error replies are printed and give [`Outcome::Failed`].
-    pub fn run(&mut self, unit: &Unit, origin: Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
+    pub fn run(
+        &mut self,
+        unit: &Unit,
+        origin: Origin,
+        confirm: Confirm<'_>,
+        out: &mut dyn Write,
+    ) -> Result<Outcome, ShellError> {
         let started = Instant::now();
+        if let Some(number) = self.doubted_database.take_if(|_| may_write(unit)) {
+            let problem = format!(
+                "ERR SELECT {number}; ran as a query and did not switch databases, so this was not run\nhint: type .use \
+                 {number} to switch, or repeat this to run it in the current database"
+            );
+            return self.refuse(&problem, origin);
+        }
         let outcome = match unit {
             Unit::Statement(_) if self.connection.is_in_transaction() => {
                 return self.refuse(STATEMENT_IN_MULTI, origin);
             }
+            Unit::Statement(text) if let Some(request) = sql::Request::of(text).transpose() => match request {
+                _ if self.block.is_open() => return self.refuse(QUERY_IN_BLOCK, origin),
+                Ok(request) => self.query(&request, &origin, confirm, out)?,
+                Err(error) => origin.failed(&query_error(error, text, &origin)),
+            },
             Unit::Statement(text) => match self.block.add(text) {
                 None => self.statement(text, &origin, out)?,
                 Some(Step::Complete(text)) => self.statement(&text, &origin, out)?,
@@ -226,6 +250,38 @@ impl Session {
         self.print(views(&statements, &reply).into_iter().chain(warning).collect(), origin, out)
     }
 
+    fn query(
+        &mut self,
+        request: &sql::Request,
+        origin: &Origin,
+        confirm: Confirm<'_>,
+        out: &mut dyn Write,
+    ) -> Result<Outcome, ShellError> {
+        self.watchable = request.is_read().then(|| Unit::Statement(request.text().into()));
+        let is_other_database =
+            |number: &u8| Space::database((*number).into()).is_some_and(|it| Some(it) != self.connection.database());
+        self.doubted_database = request.lone_number().filter(is_other_database).or(self.doubted_database);
+        let printer = self.printer();
+        let views = request.run(&mut self.connection, printer, confirm, out);
+        self.finish_query(views, request.text().as_bytes(), origin, out)
+    }
+
+    fn finish_query(
+        &self,
+        views: Result<Vec<View>, ShellError>,
+        text: &[u8],
+        origin: &Origin,
+        out: &mut dyn Write,
+    ) -> Result<Outcome, ShellError> {
+        match views {
+            Ok(views) => self.print(views, origin, out),
+            Err(ShellError::Query(error)) if !matches!(error, QueryError::Cancelled) => {
+                Ok(origin.failed(&query_error(error, text, origin)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     fn print(&self, views: Vec<View>, origin: &Origin, out: &mut dyn Write) -> Result<Outcome, ShellError> {
         let mut outcome = Outcome::Done;
         // A pager or a pipe may still be showing rows later, so stderr is safe only before the first.
@@ -251,11 +307,16 @@ impl Session {
     ) -> Result<Outcome, ShellError> {
         let arguments: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         self.watchable = is_watchable(words, line).then(|| Unit::Command(line.to_vec()));
+        self.doubted_database.take_if(|_| selects_database(line));
         let only_reads = redis::find(words).is_ok_and(|command| command.flags.has(Flags::READ_ONLY));
         let reply = self.connection.request(&arguments, if only_reads { Resend::Harmless } else { Resend::Never })?;
         let written = match &reply {
             Reply::Error(error) => {
-                return Ok(origin.failed(statement_syntax_error(line, origin.line).as_ref().unwrap_or(error)));
+                let is_unknown = matches!(redis::find(words), Err(redis::RequestError::UnknownCommand { .. }));
+                let meant = arguments.first().filter(|_| is_unknown).and_then(|name| mistakes::nearest_command(name));
+                let error =
+                    meant.map_or(error.clone(), |name| format!("{}\nhint: did you mean {name}?", error.trim_end()));
+                return Ok(origin.failed(&statement_syntax_error(line, origin.line).unwrap_or(error)));
             }
             reply if self.settings.mode == Mode::Json => writeln!(out, "{}", reply_json(reply)),
             reply => reply_of_command(&arguments, reply, self.settings.in_terminal, out),
@@ -291,7 +352,12 @@ impl Session {
                 Err(problem) => return Ok(origin.failed(&problem)),
             },
             Ok(DotCommand::Watch(interval, text)) => return self.watch(interval, &text, origin, out),
+            Ok(DotCommand::Tables(pattern)) => {
+                let views = sql::list_tables(&self.connection, pattern).map(|view| vec![view]);
+                return self.finish_query(views, b"", &origin, out);
+            }
             Ok(DotCommand::Use(number)) => {
+                self.doubted_database = None;
                 if let Reply::Error(error) =
                     self.connection.request(&[b"SELECT", number.as_bytes()], Resend::Harmless)?
                 {
@@ -338,6 +404,7 @@ impl Session {
         let unit = match (splitter.finish(), splitter.finish()) {
             (None, _) => self.watchable.clone(),
             (unit, None) => unit.filter(|unit| match unit {
+                Unit::Statement(text) if let Ok(Some(request)) = sql::Request::of(text) => request.is_read(),
                 Unit::Statement(text) => !block::opens(text) && parse_all(text).iter().flatten().all(is_read),
                 Unit::Command(line) => words(line).is_ok_and(|words| is_watchable(&words, line)),
                 Unit::Dot(_) | Unit::UnclosedComment => false,
@@ -353,14 +420,14 @@ impl Session {
                 let now = humantime::format_rfc3339_seconds(SystemTime::now());
                 writeln!(out, "-- {now}, every {interval:?}; Ctrl-C stops").map_err(ShellError::Output)?;
             }
-            let round = self.run(&unit, origin.clone(), out);
+            let round = self.run(&unit, origin.clone(), &mut |_| Ok(false), out);
             match round.and_then(|outcome| match outcome {
                 Outcome::Done => self.connection.pause(interval).map(|()| None),
                 last => Ok(Some(last)),
             }) {
                 Ok(None) => {}
                 Ok(Some(last)) => return Ok(last),
-                Err(ShellError::Cancelled) => return Ok(Outcome::Done),
+                Err(ShellError::Cancelled | ShellError::Query(QueryError::Cancelled)) => return Ok(Outcome::Done),
                 Err(error) => return Err(error),
             }
         }
@@ -387,6 +454,18 @@ fn is_watchable(words: &Arguments, line: &[u8]) -> bool {
         && mistakes::destructive_effect(&Unit::Command(line.to_vec())).is_none()
 }
 
+fn may_write(unit: &Unit) -> bool {
+    match unit {
+        Unit::Statement(text) if let Ok(Some(request)) = sql::Request::of(text) => !request.is_read(),
+        Unit::Statement(text) => block::opens(text) || !parse_all(text).iter().flatten().all(is_read),
+        Unit::Command(line) => words(line).is_ok_and(|words| {
+            redis::find(&words)
+                .is_ok_and(|it| it.flags.has(Flags::WRITE) || ["eval", "evalsha", "fcall"].contains(&it.name))
+        }),
+        Unit::Dot(_) | Unit::UnclosedComment => false,
+    }
+}
+
 fn is_read(statement: &Statement) -> bool {
     match statement {
         Statement::Command { command, .. } => command.is_read_only(),
@@ -406,9 +485,24 @@ fn explain(mut error: StatementError, text: &[u8], origin: &Origin) -> Statement
     let (before, after) = text.split_at_checked(error.offset).unwrap_or((text, &[]));
     let start = before.iter().rposition(|byte| *byte == b';').map_or(0, |end| end + 1);
     let sql = mistakes::sql_hint(text.get(start..).unwrap_or_default().trim_ascii_start());
-    error.hint = mistakes::lookalike(after).or(sql.map(str::to_string)).or(error.hint.take());
+    let with_query = sql::hint(text, error.offset).map(|query| format!("this works: {query}"));
+    error.hint = mistakes::lookalike(after).or(with_query).or(sql.map(str::to_string)).or(error.hint.take());
     error.line += origin.line - 1;
     error
+}
+
+/// Returns the text of a query's error, with the source line and a caret if its position is known.
+fn query_error(error: QueryError, text: &[u8], origin: &Origin) -> String {
+    match error {
+        QueryError::Invalid { message, offset: Some(offset), hint } => {
+            let mut error = StatementError::new(text, offset, message);
+            error.hint = text.get(offset..).and_then(mistakes::lookalike).or(hint);
+            error.line += origin.line - 1;
+            format!("SYNTAX {error}")
+        }
+        QueryError::Invalid { message, offset: None, hint: Some(hint) } => format!("SYNTAX {message}\nhint: {hint}"),
+        error => error.to_string(),
+    }
 }
 
 /// Adds the source line and caret to the server's syntax error, if the local parser rejects the text too.

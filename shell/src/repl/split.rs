@@ -3,6 +3,7 @@
 //! | starts with | unit | ends at |
 //! | --- | --- | --- |
 //! | a statement keyword | a statement | `;` outside quotes and comments |
+//! | `SELECT` and one integer | the Redis command | the end of the line |
 //! | `.` | a dot command | the end of the line |
 //! | any other word | a Redis command | the end of the line, or a `;` followed by whitespace |
 //!
@@ -19,7 +20,7 @@
 //! The input is scanned in a single pass. The server validates the syntax.
 
 /// Words that statements start with.
-pub const STATEMENT_KEYWORDS: [&str; 15] = [
+pub const STATEMENT_KEYWORDS: [&str; 19] = [
     "BACKUP",
     "BEGIN",
     "CHECKPOINT",
@@ -28,13 +29,17 @@ pub const STATEMENT_KEYWORDS: [&str; 15] = [
     "COUNT",
     "CREATE",
     "DELETE",
+    "DESCRIBE",
     "EXPLAIN",
     "INCREMENT",
     "READ",
     "ROLLBACK",
+    "SELECT",
     "SHOW",
     "UPDATE",
     "UPSERT",
+    "VALUES",
+    "WITH",
 ];
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -236,6 +241,11 @@ impl Splitter {
             (Place::Statement, b'\'') => self.place = Place::Quoted,
             (Place::Statement, b'"') => self.place = Place::DoubleQuoted,
             (Place::Statement, b';') => return self.take().map(Unit::Statement),
+            (Place::Statement, b'\r' | b'\n')
+                if self.start.is_some_and(|it| selects_database(&self.text[it..self.at])) =>
+            {
+                return self.take().map(Unit::Command);
+            }
             (Place::Quoted, b'\'') | (Place::DoubleQuoted, b'"' | b'\r' | b'\n') => self.place = Place::Statement,
             (Place::Command | Place::CommandQuoted { .. }, b'\r' | b'\n') => return self.take().map(command),
             (Place::Command, byte) if byte.is_ascii_whitespace() && previous == b';' => {
@@ -268,7 +278,11 @@ impl Splitter {
     fn classify(&mut self, start: usize) {
         let word = self.text.get(start..self.at).unwrap_or_default().to_ascii_uppercase();
         // SQL's START is a syntax error, but it opens a transaction like BEGIN.
-        self.place = if is_statement_keyword(&word) || word == b"START" { Place::Statement } else { Place::Command };
+        self.place = if is_statement_keyword(&word) || word == b"START" || word == b"DESC" {
+            Place::Statement
+        } else {
+            Place::Command
+        };
     }
 
     /// Removes the current unit from the buffer and returns its text.
@@ -286,15 +300,24 @@ fn is_statement_keyword(word: &[u8]) -> bool {
     STATEMENT_KEYWORDS.iter().any(|keyword| keyword.as_bytes() == word)
 }
 
+/// Returns whether a line is the Redis command `SELECT`, and not the start of a query.
+pub fn selects_database(line: &[u8]) -> bool {
+    let Some((name, number)) = line.split_at_checked(6) else { return false };
+    let is_integer = |text: &[u8]| std::str::from_utf8(text.trim_ascii()).is_ok_and(|it| it.parse::<i64>().is_ok());
+    name.eq_ignore_ascii_case(b"SELECT")
+        && line.len() < 64
+        && matches!(number, [b' ' | b'\t', ..])
+        && is_integer(number)
+}
+
 /// Returns whether `byte`, inside a command's quotes, escapes a quote after it. Only double quotes escape a backslash.
 pub fn is_escape(byte: u8, quote: u8, is_escaped: bool) -> bool {
     byte == b'\\' && (quote == b'\'' || !is_escaped)
 }
 
-/// Builds a command unit, dropping a trailing semicolon unless it tells SQL's `SELECT 1;` from the Redis command.
+/// Builds a command unit, dropping a trailing semicolon.
 fn command(mut text: Vec<u8>) -> Unit {
-    let name = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    if text.last() == Some(&b';') && !name.eq_ignore_ascii_case(b"SELECT") {
+    if text.last() == Some(&b';') {
         text.pop();
     }
     Unit::Command(text.trim_ascii_end().to_vec())
@@ -359,6 +382,10 @@ mod tests {
             ("SET k 'open ; \nPING", vec![command("SET k 'open"), command("PING")]),
             ("READS 'a'; x", vec![command("READS 'a'"), command("x")]),
             ("'GET; ' k; PING", vec![command("'GET; ' k"), command("PING")]),
+            (
+                "select 1 \nSELECT 1;SELECT a\n, 2",
+                vec![command("select 1"), statement("SELECT 1;"), statement("SELECT a\n, 2")],
+            ),
             ("- 1\n-x", vec![command("- 1"), command("-x")]),
         ];
         for (text, expected) in cases {

@@ -12,6 +12,30 @@ pub const INNER_KEYWORDS: [&str; 25] = [
     "NOT", "NULL", "ORDER", "RELEASE", "REVISION", "SET", "SIZE", "STALE", "TO", "VALUE", "WHERE",
 ];
 
+/// The common keywords that only queries have.
+pub const QUERY_KEYWORDS: [&str; 20] = [
+    "AS",
+    "CASE",
+    "CAST",
+    "DISTINCT",
+    "ELSE",
+    "END",
+    "EXISTS",
+    "GROUP",
+    "HAVING",
+    "IN",
+    "JOIN",
+    "LEFT",
+    "OFFSET",
+    "ON",
+    "OR",
+    "OVER",
+    "PARTITION",
+    "THEN",
+    "UNION",
+    "WHEN",
+];
+
 /// The kind of unit that a token belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Language {
@@ -36,7 +60,7 @@ pub enum Kind {
     OpenText,
     /// Any other word.
     Word,
-    /// An operator or a comma.
+    /// An operator, a parenthesis or a comma.
     Symbol,
     /// A comment.
     Comment,
@@ -59,6 +83,11 @@ impl Token<'_> {
     /// Returns the offset after the token.
     pub fn end(&self) -> usize {
         self.start + self.text.len()
+    }
+
+    /// Returns whether the tokens after this one belong to a query.
+    pub fn starts_query(&self) -> bool {
+        self.kind == Kind::Keyword && self.is_any(&["SELECT", "DESCRIBE"])
     }
 
     /// Returns whether the token is one of `words`, ignoring case.
@@ -118,8 +147,10 @@ fn next_token(text: &str, language: Language) -> (usize, Kind) {
         [b'/', b'*', ..] => (block_comment_len(text.as_bytes()), Kind::Comment),
         [b'\'', ..] | [b'x' | b'X', b'\'', ..] if is_statement => statement_string(text),
         [quote @ (b'\'' | b'"'), ..] if !is_statement => command_string(text.as_bytes(), *quote),
-        [b'=' | b',' | b'<' | b'>' | b'!', ..] if is_statement => (1, Kind::Symbol),
-        _ => (until(&|it| it.is_ascii_whitespace() || it == ';' || is_statement && "=,<>!'".contains(it)), Kind::Word),
+        [b'=' | b',' | b'<' | b'>' | b'!' | b'(' | b')', ..] if is_statement => (1, Kind::Symbol),
+        _ => {
+            (until(&|it| it.is_ascii_whitespace() || it == ';' || is_statement && "=,<>!()'".contains(it)), Kind::Word)
+        }
     }
 }
 
@@ -162,9 +193,9 @@ fn command_string(text: &[u8], quote: u8) -> (usize, Kind) {
 /// Returns the kind of a word at `position` in a unit that starts with `first`.
 fn classify(word: &Token<'_>, language: Language, first: &str, position: usize) -> Kind {
     let is_keyword = match (language, position) {
-        (Language::Statement, _) => {
-            word.is_any(&STATEMENT_KEYWORDS) || word.is_any(&INNER_KEYWORDS) || word.is_any(&topics())
-        }
+        (Language::Statement, _) => [&STATEMENT_KEYWORDS[..], &INNER_KEYWORDS, &QUERY_KEYWORDS, &topics()]
+            .iter()
+            .any(|words| word.is_any(words)),
         (Language::Dot, _) => position == 0,
         (Language::Command, 0) => table::lookup(first.as_bytes()).is_some(),
         (Language::Command, _) => position == 1 && word.is_any(&subcommands(first)),

@@ -46,17 +46,23 @@ pub struct Table {
     max_width: Option<usize>,
     /// The widths of the columns, once the header is written.
     widths: Option<Vec<usize>>,
+    has_cut_cells: bool,
 }
 
 impl Table {
     /// Starts a table.
     pub fn new(max_width: Option<usize>) -> Table {
-        Table { max_width, widths: None }
+        Table { max_width, widths: None, has_cut_cells: false }
     }
 
     /// Returns how many characters of a cell matter: one more than can be shown is enough to detect truncation.
     pub fn max_cell_chars(&self) -> Option<usize> {
         self.max_width.map(|width| width + 1)
+    }
+
+    /// Returns whether any cell so far was too wide.
+    pub fn has_cut_cells(&self) -> bool {
+        self.has_cut_cells
     }
 
     /// Writes a page. If it needs wider columns than the pages before it, it gets a header of its own.
@@ -75,6 +81,7 @@ impl Table {
             write_rule(&widths, ["╞", "═", "╪", "╡"], out)?;
         }
         for row in rows {
+            self.has_cut_cells |= row.iter().zip(&widths).any(|((text, _), width)| text.width() > *width);
             write_row(&widths, row.into_iter(), out)?;
         }
         self.widths = Some(widths);

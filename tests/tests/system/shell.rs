@@ -15,6 +15,10 @@ mod queues;
 #[cfg(feature = "second-tier")]
 mod ranges;
 #[cfg(feature = "second-tier")]
+mod sql;
+#[cfg(feature = "second-tier")]
+mod sql_oracle;
+#[cfg(feature = "second-tier")]
 mod surveys;
 #[cfg(feature = "second-tier")]
 mod terminal;
@@ -67,6 +71,17 @@ fn done(arguments: &[&str]) -> String {
     let Said { code, out, err } = said(arguments);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{arguments:?}: {out}");
     out
+}
+
+/// Sends commands of space-separated words.
+#[cfg(feature = "second-tier")]
+fn write(server: &Server, commands: impl IntoIterator<Item = impl ToString>) {
+    let (commands, mut wire) = (Vec::from_iter(commands.into_iter().map(|it| it.to_string())), server.wire());
+    wire.send(&skink_tests::wire::pipeline(&Vec::from_iter(commands.iter().map(String::as_str))));
+    for command in commands {
+        let reply = wire.words();
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
 }
 
 #[test]

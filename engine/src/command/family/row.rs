@@ -1,6 +1,7 @@
 //! What statements do with a collection, and no Redis command does in one step: they treat a hash as a row, with a
 //! revision and an expiry, and read either end of a collection whose type they do not know.
 
+use super::amount::Amount;
 use super::hash::{Hash, HashCommand, HashOperation, NewExpiry, live_entry};
 use super::options::{Condition, Expiry};
 use super::preview;
@@ -32,9 +33,11 @@ pub struct RowCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowOperation {
     /// Sets fields of a hash, and its expiry, which must not have passed: [`Reply::Written`]. Fields keep their own.
+    /// It then adds each of the `increments` to its field, which counts as 0 if it is missing.
     Set {
         #[serde(deserialize_with = "shared::entries")]
         entries: Vec<(Bytes, Bytes)>,
+        increments: Vec<(Bytes, Amount)>,
         mode: PutMode,
         revision: Option<Revision>,
         expiry: Expiry,
@@ -51,9 +54,9 @@ pub enum RowOperation {
 impl RowCommand {
     pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (usage, cost) = match &self.operation {
-            RowOperation::Set { entries, revision, .. } => (
-                if revision.is_some() { Usage::Update } else { Usage::Write },
-                CostModel::changes(entries.len() as u64),
+            RowOperation::Set { entries, increments, revision, .. } => (
+                if revision.is_some() || !increments.is_empty() { Usage::Update } else { Usage::Write },
+                CostModel::changes((entries.len() + increments.len()) as u64),
             ),
             RowOperation::Delete { fields, revision } => {
                 (if revision.is_some() { Usage::Take } else { Usage::Delete }, CostModel::changes(fields.len() as u64))
@@ -73,11 +76,15 @@ impl RowCommand {
         match &self.operation {
             RowOperation::Set { mode: PutMode::Create, .. } if stored.is_some() => Err(CommandError::KeyExists.into()),
             RowOperation::Set { mode: PutMode::Update, .. } if stored.is_none() => Err(CommandError::KeyMissing.into()),
-            RowOperation::Set { entries, revision, expiry, .. } => {
+            RowOperation::Set { entries, increments, revision, expiry, .. } => {
                 check_hash(cx, key, *revision)?;
                 let expires_at_ms = expiry.resolve(cx.context.now_ms, stored)?.ok_or(CommandError::InvalidExpiry)?;
                 let mut hash = Hash::open(cx, key)?;
                 entries.iter().try_each(|(field, value)| hash.set(cx, field, value, NewExpiry::Keep))?;
+                increments.iter().try_each(|(field, amount)| {
+                    let sum = amount.add_to(hash.get(cx, field)?)?;
+                    hash.set(cx, field, sum.to_string().as_bytes(), NewExpiry::Keep)
+                })?;
                 hash.set_key_expiry(expires_at_ms);
                 hash.save(cx)?;
                 cx.notify_change(EventClass::Hash, "hset", key);

@@ -122,8 +122,9 @@ fn page() -> Page {
 
 fn row() -> [RowOperation; 4] {
     let (entries, revision) = (vec![("field".into(), "value".into())], Some(Revision::from_raw(7)));
+    let increments = vec![("sum".into(), crate::command::Amount::parse(b"-2.50").unwrap())];
     [
-        RowOperation::Set { entries, mode: PutMode::Update, revision, expiry: Expiry::InMs(500) },
+        RowOperation::Set { entries, increments, mode: PutMode::Update, revision, expiry: Expiry::InMs(500) },
         RowOperation::Delete { fields: keys(), revision },
         RowOperation::Get { fields: keys() },
         RowOperation::Elements { types: vec![ValueType::Hash], order: Order::Descending, limit: Some(3) },

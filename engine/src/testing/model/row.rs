@@ -14,9 +14,14 @@ impl Execution<'_> {
         match (operation.clone(), self.get(key)) {
             (RowOperation::Set { mode: PutMode::Create, .. }, Some(_)) => Err(CommandError::KeyExists),
             (RowOperation::Set { mode: PutMode::Update, .. }, None) => Err(CommandError::KeyMissing),
-            (RowOperation::Set { entries, revision, expiry, .. }, before) => {
+            (RowOperation::Set { mut entries, increments, revision, expiry, .. }, before) => {
                 self.check_row(key, revision)?;
                 self.expires_at(expiry, before.as_ref())?.ok_or(CommandError::InvalidExpiry)?;
+                for (field, amount) in increments {
+                    let fields = [self.live_fields(key)?, entries.clone()].concat();
+                    let present = fields.iter().rfind(|(name, _)| *name == field).map(|(_, value)| &value[..]);
+                    entries.push((field, amount.add_to(present)?.to_string().into()));
+                }
                 let set = HashOperation::SetExpiring { entries, expiry: Expiry::Keep, mode: PutMode::Upsert };
                 self.hash(&on_hash(set))?;
                 self.set_expiry(key, expiry, ExpiryRule::Always).map(|_| Reply::Written(self.context.revision))

@@ -2,8 +2,8 @@
 
 use super::collection::{key_with, member};
 use super::database::range_query;
-use super::{expiry, in_database, key, order, revision, value};
-use crate::command::{Command, DatabaseCommand, PutMode, RowCommand, RowOperation};
+use super::{expiry, in_database, integer, key, order, revision, value};
+use crate::command::{Amount, Command, DatabaseCommand, PutMode, RowCommand, RowOperation};
 use crate::key::ValueType;
 use proptest::collection::vec;
 use proptest::option::{of, weighted};
@@ -13,9 +13,13 @@ use proptest::sample::select;
 /// Generates a command that only statements have.
 pub fn row_command() -> BoxedStrategy<Command> {
     let mode = select(vec![PutMode::Create, PutMode::Update, PutMode::Upsert]);
+    let amount = prop_oneof![integer().prop_map(Amount::from), select(Vec::from_iter(Amount::parse(b"-0.25")))];
+    let increments = weighted(0.3, vec((member(), amount), 1..3)).prop_map(Option::unwrap_or_default);
     let on_hash = prop_oneof![
-        4 => (vec((member(), value()), 1..6), mode, weighted(0.2, revision()), expiry())
-            .prop_map(|(entries, mode, revision, expiry)| RowOperation::Set { entries, mode, revision, expiry }),
+        4 => (vec((member(), value()), 1..6), increments, mode, weighted(0.2, revision()), expiry())
+            .prop_map(|(entries, increments, mode, revision, expiry)| {
+                RowOperation::Set { entries, increments, mode, revision, expiry }
+            }),
         2 => (vec(member(), 1..6), weighted(0.2, revision()))
             .prop_map(|(fields, revision)| RowOperation::Delete { fields, revision }),
         1 => vec(member(), 1..6).prop_map(|fields| RowOperation::Get { fields }),

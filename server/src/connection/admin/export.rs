@@ -1,15 +1,16 @@
-//! `EXPORT` and `STATEMENT CURSOR`: read all keys, or those of a range, from one cut, a page per request.
+//! `EXPORT`, `STATEMENT CURSOR` and `STATEMENT SNAPSHOT`: read any number of keys from one cut, a page per request.
 //!
 //! The cut stays pinned between requests, which keeps replaced segment files on disk. Exports are therefore limited in
 //! number, and end when their client stops reading.
 
+use super::key_scan;
 use super::lease::{Absent, Lease};
 use crate::auth::needs::Needs;
 use crate::connection::ThreadContext;
 use crate::connection::data::search::{self, PageLimits, Scan, Stop};
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::operation::{self, Operation, OperationResult, run_blocking};
-use crate::redis::{ExportRequest, Shape};
+use crate::redis::{ExportRequest, Shape, SnapshotRequest};
 use crate::resp::Frame;
 use crate::statement::Search;
 use bytes::Bytes;
@@ -30,7 +31,8 @@ const PAGE_ROWS: u32 = 8192;
 /// A page ends with the row that brings its keys and values to this many bytes.
 const PAGE_BYTES: usize = 512 << 10;
 
-const NOT_OPEN: &str = "ERR this connection has no export in progress; send EXPORT BEGIN or STATEMENT CURSOR first";
+const NOT_OPEN: &str = "ERR this connection has no export in progress, nor a cursor or a snapshot; send EXPORT BEGIN, STATEMENT CURSOR or \
+    STATEMENT SNAPSHOT first";
 const ALREADY_OPEN: &str = "ERR this connection has an export in progress; send EXPORT END or STATEMENT CLOSE";
 const TIMED_OUT: &str = "ERR the export or cursor ended because no page was requested for 10 minutes; start it again";
 
@@ -42,6 +44,8 @@ pub(crate) enum Selection {
     Cursor { database: Space, query: RangeQuery, is_stale: bool },
     /// The rows of a search.
     Search { search: Box<Search>, is_stale: bool },
+    /// Whatever later requests ask for, after `STATEMENT SNAPSHOT`.
+    OnRequest { database: Space, is_stale: bool },
 }
 
 /// The state that an export reads.
@@ -188,7 +192,27 @@ pub(crate) fn execute(
     }
 }
 
-/// Handles `EXPORT BEGIN` and `STATEMENT CURSOR`.
+/// Handles `STATEMENT SNAPSHOT`, `SCAN` and `CALL` in the connection's database.
+pub(crate) fn execute_on_snapshot(
+    request: SnapshotRequest,
+    (database, is_stale): (Space, bool),
+    lease: &mut Lease<Snapshot>,
+    context: &Rc<ThreadContext>,
+    pipeline: &mut Pipeline,
+) {
+    match request {
+        SnapshotRequest::Begin => begin(lease, context, pipeline, Selection::OnRequest { database, is_stale }),
+        SnapshotRequest::Scan(scan) => read(lease, context, pipeline, move |snapshot| {
+            Ok((key_scan::page(&snapshot.cut, database, snapshot.now_ms, &scan)?, Shape::Plain))
+        }),
+        SnapshotRequest::Read { mut command, .. } => {
+            command.database = database;
+            execute(ExportRequest::Read(command), lease, context, pipeline)
+        }
+    }
+}
+
+/// Pins the state that later requests read.
 pub(crate) fn begin(
     lease: &mut Lease<Snapshot>,
     context: &Rc<ThreadContext>,
@@ -202,6 +226,7 @@ pub(crate) fn begin(
     let (permits, name) = match selection {
         Selection::Everything => (&context.server.exports, "exports"),
         Selection::Cursor { .. } | Selection::Search { .. } => (&context.server.cursors, "cursors"),
+        Selection::OnRequest { .. } => (&context.server.cursors, "queries and cursors"),
     };
     match Arc::clone(permits).try_acquire_owned() {
         Ok(permit) => pipeline.start(pin(Rc::clone(context), selection, permit)),
@@ -209,11 +234,16 @@ pub(crate) fn begin(
     }
 }
 
-/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key counts.
+/// Pins a cut that includes every acknowledged write, unless it may be stale. Answers an export with its key counts,
+/// and `STATEMENT SNAPSHOT` with its slots.
 fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
     Box::pin(async move {
+        let names_slots = matches!(selection, Selection::OnRequest { .. });
         let (query, is_stale, database, scan) = match selection {
             Selection::Everything => (RangeQuery::new(Range::all(), u32::MAX), false, None, None),
+            Selection::OnRequest { database, is_stale } => {
+                (RangeQuery::new(Range::all(), u32::MAX), is_stale, Some(database), None)
+            }
             Selection::Cursor { database, query, is_stale } => (query, is_stale, Some(database), None),
             Selection::Search { search, is_stale } => {
                 let limits = PageLimits { rows: PAGE_ROWS as usize, bytes: PAGE_BYTES };
@@ -232,6 +262,7 @@ fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphoreP
             return OperationResult::LocalRead(Ok(Reply::Failed(error)), Shape::Plain);
         }
         let reply = match database {
+            Some(_) if names_slots => Reply::Bytes(cut.ownership().owned().to_string().into()),
             Some(_) => Reply::Status("OK"),
             None => {
                 Reply::Array(Space::databases().map(|space| Reply::Integer(cut.key_count_in(space) as i64)).collect())

@@ -6,7 +6,7 @@ use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT};
 use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_6};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{
-    AdminRequest, CommandFilter, CommandQuery, ConnectionRequest, ExportRequest, Request, RequestError, ServerQuery,
+    AdminRequest, CommandFilter, CommandQuery, ConnectionRequest, ExportRequest, RequestError, ServerQuery,
 };
 use crate::resp::Frame;
 use bytes::Bytes;
@@ -239,17 +239,13 @@ fn export_next(mut reader: ArgumentReader) -> Requested {
 }
 
 fn export_read(mut reader: ArgumentReader) -> Requested {
-    let (database, arguments) = (reader.database()?, crate::resp::Arguments::from(reader.all()));
-    let spec = crate::redis::find(&arguments)?;
-    let reads_keys = spec.flags.has(Flags::READ_ONLY) && !spec.keys.is_empty();
-    // Parsing nothing else rules out nesting, with which a request could overflow the stack.
-    let request = if reads_keys || spec.arity == 1 { Some(spec.parse(arguments)?) } else { None };
-    match request {
-        Some(Request::Execute { mut command, .. }) if reads_keys && command.is_read_only() => {
+    let database = reader.database()?;
+    match super::snapshot::read_of_named_keys(reader)? {
+        (_, Some(mut command)) => {
             command.database = database;
-            Ok(ExportRequest::Read(Box::new(command)).into())
+            Ok(ExportRequest::Read(command).into())
         }
-        Some(Request::Connection(request, _)) if request == ServerQuery::Time.into() => Ok(ExportRequest::Time.into()),
+        (spec, None) if spec.name == "time" => Ok(ExportRequest::Time.into()),
         _ => Err(invalid("EXPORT READ runs only TIME and commands that read named keys")),
     }
 }

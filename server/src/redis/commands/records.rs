@@ -3,14 +3,14 @@
 //! Unlike the Redis commands, these report an error if a key unexpectedly exists or is missing, and their writes can be
 //! conditional on the current value or revision.
 
-use super::{CHANGE, FAST_READ, WRITE, execute};
+use super::{CHANGE, FAST_READ, WRITE, execute, snapshot};
 use crate::redis::arguments::{ArgumentReader, is_keyword, time_form};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{READS_ALL, WRITES_ALL};
 use crate::redis::rules::{Rules, WaitsFor};
 use crate::redis::table::Release::{self, V0_2};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Requested, Row};
-use crate::redis::{ConnectionRequest, ExportRequest, RequestError, StatementReply};
+use crate::redis::{ConnectionRequest, ExportRequest, RequestError, SnapshotRequest, StatementReply};
 use skink_engine::command::{Condition, Expiry, KeyspaceCommand, Put, PutMode, StringCommand, Unmet};
 use skink_engine::position::Revision;
 
@@ -45,14 +45,19 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         delete_records,
     ),
     // Whether a full disk refuses it depends on the statement.
-    row(V0_2, "statement <[ROWS|CURSOR] text|NEXT|CLOSE>", -2, Flags::WRITE.and(Flags::PIECEWISE))
-        .runs(
-            Rules::after(WaitsFor::Contents),
-            "Runs a statement of the shell's language, or pages through its result.",
-            statement,
-        )
-        // Each statement needs the permission of its equivalent command instead.
-        .in_categories(&[]),
+    row(
+        V0_2,
+        "statement <[ROWS|CURSOR] text|NEXT|SNAPSHOT|SCAN [option ...]|CALL command [argument ...]|CLOSE>",
+        -2,
+        Flags::WRITE.and(Flags::PIECEWISE),
+    )
+    .runs(
+        Rules::after(WaitsFor::Contents),
+        "Runs a statement of the shell's language, pages through its result, or reads a snapshot.",
+        statement,
+    )
+    // Each statement needs the permission of its equivalent command instead.
+    .in_categories(&[]),
 ];
 
 fn create(mut reader: ArgumentReader) -> Parsed {
@@ -129,6 +134,12 @@ fn statement(mut reader: ArgumentReader) -> Requested {
     let reply = match reader.len() {
         1 if is_next("NEXT") => return Ok(ConnectionRequest::CursorNext),
         1 if is_next("CLOSE") => return Ok(ExportRequest::End.into()),
+        1 if is_next("SNAPSHOT") => return Ok(ConnectionRequest::Snapshot(SnapshotRequest::Begin)),
+        _ if is_next("SCAN") || is_next("CALL") => {
+            let parse = if is_next("SCAN") { snapshot::scan } else { snapshot::call };
+            reader.next();
+            return parse(reader).map(ConnectionRequest::Snapshot);
+        }
         2 if is_next("ROWS") => StatementReply::Rows,
         2 if is_next("CURSOR") => StatementReply::Cursor,
         _ => StatementReply::Plain,

@@ -63,7 +63,11 @@ fn row() -> impl Strategy<Value = (Command, StatementKind)> {
         let (fields, types) = (entries.iter().map(|(field, _)| field.clone()).collect(), Vec::new());
         let order = if form == 3 && limit.is_some() { Order::Ascending } else { Order::Descending };
         let (operation, kind) = match form {
-            0 => (RowOperation::Set { entries, mode: put.mode, revision, expiry: put.expiry }, kind),
+            0 => {
+                let amount = skink_engine::command::Amount::from(i64::from(limit.unwrap_or(0)) - 30_000);
+                let increments = Vec::from_iter(limit.map(|_| ("a counter that no entry names".into(), amount)));
+                (RowOperation::Set { entries, increments, mode: put.mode, revision, expiry: put.expiry }, kind)
+            }
             1 => (RowOperation::Delete { fields, revision }, StatementKind::Delete),
             2 => (RowOperation::Get { fields }, StatementKind::Read),
             _ => (RowOperation::Elements { types, order, limit }, StatementKind::Read),

@@ -5,7 +5,27 @@
 use super::cell::{Cell, json_string};
 use super::view::Grid;
 use crate::terminal::sanitize::sanitize;
+use std::collections::HashSet;
 use std::io::{self, Write};
+
+/// How CSV and JSON name the columns.
+#[derive(Debug, Clone, Copy)]
+pub enum Names {
+    /// Without spaces. They give the absolute expiry time instead of the time remaining, and its name says so.
+    ForPrograms,
+    /// As a table does.
+    Exact,
+}
+
+impl Names {
+    fn of(self, column: &str) -> String {
+        match (self, column) {
+            (Names::Exact, _) => column.to_string(),
+            (Names::ForPrograms, "expires in") => "expires_at_ms".to_string(),
+            (Names::ForPrograms, _) => column.replace(' ', "_"),
+        }
+    }
+}
 
 /// Writes the column names, then one row per line, with `|` between the columns.
 pub fn write_list(grid: &Grid, before: Option<usize>, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
@@ -32,9 +52,15 @@ pub fn write_vertical(grid: &Grid, before: Option<usize>, now_ms: u64, out: &mut
 }
 
 /// Writes a header and the rows.
-pub fn write_csv(grid: &Grid, before: Option<usize>, in_terminal: bool, out: &mut dyn Write) -> io::Result<()> {
+pub fn write_csv(
+    grid: &Grid,
+    names: Names,
+    before: Option<usize>,
+    in_terminal: bool,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     if before.is_none() {
-        let names: Vec<Cell> = grid.columns.iter().map(|column| Cell::Text(field_name(column))).collect();
+        let names: Vec<Cell> = grid.columns.iter().map(|column| Cell::Text(names.of(column))).collect();
         write_csv_row(&names, in_terminal, out)?;
     }
     grid.rows.iter().try_for_each(|row| write_csv_row(row, in_terminal, out))
@@ -63,8 +89,14 @@ fn csv_field(cell: &Cell) -> Vec<u8> {
 }
 
 /// Writes an array of objects on one line, without its closing bracket.
-pub fn write_json(grid: &Grid, before: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
-    let names: Vec<String> = grid.columns.iter().map(|column| json_string(&field_name(column))).collect();
+pub fn write_json(grid: &Grid, names: Names, before: Option<usize>, out: &mut dyn Write) -> io::Result<()> {
+    // Of two members with the same name, a reader would keep only one.
+    let mut taken = HashSet::new();
+    let unique = |name: String| {
+        let mut candidates = [name.clone()].into_iter().chain((1..).map(|number| format!("{name}_{number}")));
+        json_string(&candidates.find(|name| taken.insert(name.clone())).unwrap_or_default())
+    };
+    let names: Vec<String> = grid.columns.iter().map(|column| names.of(column)).map(unique).collect();
     if before.is_none() {
         out.write_all(b"[")?;
     }
@@ -77,14 +109,6 @@ pub fn write_json(grid: &Grid, before: Option<usize>, out: &mut dyn Write) -> io
         out.write_all(b"}")?;
     }
     Ok(())
-}
-
-/// Returns a column's name in JSON and CSV, which give the absolute expiry time instead of the time remaining.
-fn field_name(column: &str) -> String {
-    match column {
-        "expires in" => "expires_at_ms".to_string(),
-        other => other.replace(' ', "_"),
-    }
 }
 
 #[cfg(test)]

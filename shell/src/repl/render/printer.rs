@@ -2,7 +2,8 @@
 
 use super::cell::{Cell, json_string};
 use super::view::{Grid, View};
-use super::{Mode, list};
+use super::{Mode, json, list};
+use crate::terminal::sanitize::sanitize;
 use crate::terminal::table::Table;
 use std::io::{self, Write};
 
@@ -15,12 +16,18 @@ pub struct Printer {
     table: Table,
     /// The number of rows printed, or `None` before the header.
     rows: Option<usize>,
+    names: list::Names,
 }
 
 impl Printer {
     /// Starts a result. Tables are fitted to `width`, and expiries are relative to `now_ms`.
     pub fn new(mode: Mode, in_terminal: bool, width: Option<usize>, now_ms: u64) -> Printer {
-        Printer { mode, in_terminal, now_ms, table: Table::new(width), rows: None }
+        Printer { mode, in_terminal, now_ms, table: Table::new(width), rows: None, names: list::Names::ForPrograms }
+    }
+
+    /// Makes CSV and JSON keep the names of the columns, which the user has chosen.
+    pub fn with_exact_names(self) -> Printer {
+        Printer { names: list::Names::Exact, ..self }
     }
 
     /// Returns the number of rows printed so far.
@@ -34,6 +41,7 @@ impl Printer {
     /// Fails if the write fails.
     pub fn view(mut self, view: &View, out: &mut dyn Write) -> io::Result<()> {
         match (view, self.mode) {
+            (View::Grid(grid), Mode::Table) if self.in_terminal && grid.rows.len() == 1 => self.one_row(grid, out),
             (View::Grid(grid), _) => self.page(grid, out).and_then(|()| self.finish(grid.counted, out)),
             (View::Message(text), Mode::Json) => writeln!(out, "{{\"result\":{}}}", json_string(text)),
             (View::Message(text), Mode::Csv) => list::write_csv_row(&[Cell::Text(text.clone())], self.in_terminal, out),
@@ -48,6 +56,25 @@ impl Printer {
             // The session prints these on stderr.
             (View::Error(_) | View::Warning(_), _) => Ok(()),
         }
+    }
+
+    /// Prints a table of one row, and then each of its JSON values whole and indented.
+    fn one_row(mut self, grid: &Grid, out: &mut dyn Write) -> io::Result<()> {
+        let (mut grid, mut values) = (grid.clone(), Vec::new());
+        for (name, cell) in grid.columns.iter().zip(grid.rows.iter_mut().flatten()) {
+            if let Cell::Bytes(bytes) = cell
+                && bytes.len() > "{}".len()
+                && json::is_json(bytes)
+            {
+                values.push((name.clone(), sanitize(&json::indented(&String::from_utf8_lossy(bytes)))));
+                *cell = Cell::Text("(JSON, below)".into());
+            }
+        }
+        if let ([(_, value)], 1) = (&values[..], grid.columns.len()) {
+            return writeln!(out, "{value}");
+        }
+        self.page(&grid, out).and_then(|()| self.finish(grid.counted, out))?;
+        values.iter().try_for_each(|(name, value)| writeln!(out, "{name}:\n{value}"))
     }
 
     /// Prints more rows of a table, after its header if they are the first.
@@ -67,9 +94,9 @@ impl Printer {
                 self.table.write(&grid.columns, rows.collect(), out)
             }
             Mode::Vertical => list::write_vertical(grid, before, self.now_ms, out),
-            Mode::Csv => list::write_csv(grid, before, self.in_terminal, out),
+            Mode::Csv => list::write_csv(grid, self.names, before, self.in_terminal, out),
             Mode::List => list::write_list(grid, before, self.now_ms, out),
-            Mode::Json => list::write_json(grid, before, out),
+            Mode::Json => list::write_json(grid, self.names, before, out),
         }
     }
 
@@ -85,6 +112,10 @@ impl Printer {
             (Mode::Vertical, 0) => writeln!(out, "(0 rows)"),
             (Mode::Json, _) => writeln!(out, "]"),
             _ => Ok(()),
+        }?;
+        match self.table.has_cut_cells() {
+            true => writeln!(out, "Cells that end in … are cut. Type .mode vertical to see them whole."),
+            false => Ok(()),
         }
     }
 }
@@ -145,7 +176,8 @@ mod tests {
     #[test]
     fn long_values_are_truncated_only_in_terminal() {
         let value = vec![b'x'; 10_000];
-        for line in shown(&value, Some(60)).lines() {
+        assert!(shown(&value, Some(60)).contains(".mode vertical") && !shown(b"x", Some(60)).contains(".mode"));
+        for line in shown(&value, Some(60)).lines().filter(|line| !line.contains(".mode")) {
             assert!(line.width() <= 60, "{line}");
         }
         assert!(shown(&value, Some(60)).contains('…'));

@@ -160,6 +160,7 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (Write, "hset expire", "UPSERT 'KEY' SET f = 1 EXPIRE 99s"),
     (Write, "hset persist", "UPDATE 'KEY' SET f = 1 EXPIRE NEVER"),
     (Both, "hset", "UPDATE 'KEY' SET f = 1 IF REVISION = 2"),
+    (Both, "hset hincrby", "UPSERT 'KEY' SET f = f + 1"),
     (Write, "multi exec hset hdel", "BEGIN; UPSERT 'KEY' SET f = 1; DELETE f FROM 'KEY'; COMMIT"),
     (Write, "hdel", "DELETE f FROM 'KEY'"),
     (Both, "hdel", "DELETE f FROM 'KEY' IF REVISION = 2"),
@@ -373,6 +374,29 @@ fn cursors_and_range_deletions_obey_the_rules() {
     let mut admin = login(server.wire(), "admin");
     assert_eq!(admin.call(&[b"STATEMENT", b"CURSOR", b"READ f WHERE KEY LIKE 'rw:%'"]), b"+OK\r\n");
     assert!(is_denied(&login(admin, "fieldless").say("STATEMENT NEXT")));
+}
+
+#[test]
+fn snapshots_obey_the_rules() {
+    let _watchdog = Watchdog::minutes(10, "snapshots_obey_the_rules");
+    let folder = tempfile::tempdir().unwrap();
+    let users = format!("{USERS}user listless on >listless ~* +@all -lrange\nuser blind on >blind ~* +@all -scan\n");
+    let server = start(folder.path(), &users);
+    let mut admin = login(server.wire(), "admin");
+    for (needs, request) in [
+        (Read, "STATEMENT CALL HGET KEY f"),
+        (Read, "STATEMENT SCAN CONTENTS string KEYS rw:2 KEY"),
+        (ReadAll, "STATEMENT SCAN"),
+    ] {
+        walk(&server, &mut admin, needs, false, &Vec::from_iter(request.split(' ')));
+    }
+    assert!(is_denied(&login(server.wire(), "blind").say("STATEMENT SNAPSHOT")));
+    // Each request is checked against the current user.
+    admin.exchange("STATEMENT SNAPSHOT; STATEMENT SCAN CONTENTS list; STATEMENT CALL DEL rw:2", "0-16383; *2; -ERR");
+    let mut wire = login(admin, "listless");
+    wire.exchange("STATEMENT SCAN CONTENTS list; STATEMENT CALL LRANGE l 0 1; STATEMENT SCAN", "-NOPERM; -NOPERM; *2");
+    let scans = "STATEMENT SCAN LIKE rw:%; STATEMENT SCAN LIKE %rw:%; STATEMENT SCAN MIN [rw:; STATEMENT SCAN LIKE s%";
+    login(wire, "limited").exchange(scans, "*2; -NOPERM; -NOPERM; -NOPERM");
 }
 
 #[test]

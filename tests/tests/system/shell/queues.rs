@@ -1,18 +1,7 @@
 //! `SHOW QUEUES` on keys that are written by hand. The tests of the frameworks compare it with the real libraries.
 
-use super::{Said, said};
-use skink_tests::wire::pipeline;
+use super::{Said, said, write};
 use skink_tests::{Server, Shards, Watchdog};
-
-/// Sends commands of space-separated words.
-fn write(server: &Server, commands: impl IntoIterator<Item = impl ToString>) {
-    let (commands, mut wire) = (Vec::from_iter(commands.into_iter().map(|it| it.to_string())), server.wire());
-    wire.send(&pipeline(&Vec::from_iter(commands.iter().map(String::as_str))));
-    for command in commands {
-        let reply = wire.words();
-        assert!(!reply.starts_with('-'), "{command}: {reply}");
-    }
-}
 
 fn show(server: &Server, mode: &str) -> Said {
     said(&["--connect", server.address(), "-c", &format!(".mode {mode}\nSHOW QUEUES;")])

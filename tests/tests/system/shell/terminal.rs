@@ -140,7 +140,7 @@ fn prompt_shows_state_and_mistakes_are_harmless() {
     let mut terminal = Terminal::open(&server, home.path(), &[]);
     terminal.send("BEGIN;\r", "begin> ").send("ups\t", "upsert").send("\r", "...> ").send("'a' = '\r", "quote> ");
     terminal.send("'; /*\r", "/*> ").send("*/ COMMIT;\r", "OK");
-    terminal.send("SELECT 1;\r", "hint: ").send("EXISTS a\r", "(integer) 1");
+    terminal.send("SELECT 1;\rDEL a\r", "did not switch databases").send("EXISTS a\r", "(integer) 1");
     terminal.send("DEL b /* and not\rDEL a\r*/\r", "before a comment");
     terminal.send("MULTI\r", "multi> ").send("DEL a\rDEL b # old\rEXEC\r", "EXECABORT");
     terminal.send("help get\r", "GET key (Redis command)");
@@ -202,6 +202,41 @@ fn destructive_commands_ask_first() {
     terminal.send("BEGIN; DELETE WHERE KEY > ''; COMMIT;\r", "[y/N]").send("n\rDBSIZE\r", "(integer) 2");
     terminal.send("DELETE WHERE KEY > 'a';\r", "[y/N]").send("y\rDBSIZE\r", "(integer) 1");
     terminal.send("FLUSHALL\r", "[y/N]").send("y\rDBSIZE\r", "(integer) 0");
+}
+
+#[test]
+fn change_by_query_asks_and_skips_keys_that_changed() {
+    let _watchdog = Watchdog::minutes(5, "change_by_query_asks_and_skips_keys_that_changed");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let (mut terminal, mut wire) = (Terminal::open(&server, home.path(), &[]), server.wire());
+    wire.exchange("HSET u:1 age 20; HSET u:2 age 21; HSET u:3 age 22; HSET u:4 age 40", ":1; :1; :1; :1");
+    let young = "WHERE KEY IN (SELECT key FROM 'u:%' WHERE age < 30)";
+    terminal.send(&format!("DELETE {young};\r"), "This deletes 3 keys. Continue?").send("n\r", "nothing was changed");
+    terminal.send(&format!("UPDATE {young} SET age = age + 1;\r"), "This updates 3 keys. Continue?");
+    wire.exchange("HSET u:1 age 50; DEL u:2", ":0; :1");
+    terminal.send("y\r", "2 keys had changed since the query, and stayed untouched: 'u:1', 'u:2'");
+    wire.exchange("HGET u:1 age; EXISTS u:2; HGET u:3 age; HGET u:4 age", "50; :0; 23; 40");
+    terminal.send(&format!("DELETE {young};\r"), "This deletes 1 key. Continue?");
+    wire.exchange("DEL u:3; HSET u:3 age 23", ":1; :1");
+    terminal.send("y\r", "1 key had changed").send("DBSIZE\r", "(integer) 3");
+}
+
+#[test]
+fn interrupt_ends_query_and_releases_its_snapshot() {
+    let _watchdog = Watchdog::minutes(5, "interrupt_ends_query_and_releases_its_snapshot");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let mut terminal = Terminal::open(&server, home.path(), &[]);
+    let shell = Pid::from_child(&terminal.shell);
+    terminal.send(r#"SET doc:1 '{"a":[1,2]}'"#, "").send("\r", "OK");
+    // More often than a server has snapshots.
+    for _ in 0..5 {
+        let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM keys, n;\r";
+        terminal.send(endless, "Ctrl-C stops");
+        server.wire().exchange("INCR writes", ":");
+        kill_process(shell, Signal::INT).unwrap();
+        terminal.send("", "cancelled").send("", "skink> ");
+    }
+    terminal.send("SELECT value FROM 'do\t", "c:%'").send(";\r", "{\r\n  \"a\": [\r\n    1,\r\n    2\r\n  ]\r\n}");
 }
 
 #[test]
@@ -355,7 +390,7 @@ fn prompt_and_completion_follow_the_database() {
     let mut terminal = Terminal::open(&server, home.path(), &[]);
     terminal.send("SET key:zero 0\r.use 3\r", "skink[3]> ").send("SET key:three 3\r", "OK").send("", "skink[3]> ");
     terminal.send("GET key:\t", "three").send("\r", "\"3\"");
-    terminal.send("SELECT 1;\r", "hint: ").send("", "skink[3]> ");
+    terminal.send("SELECT 1;\r", "(1 row)").send(".use 3\r", "skink[3]> ");
     terminal.send("BEGIN;\r", "begin[3]> ").send(".use 4\r", "not allowed").send("ROLLBACK;\r", "skink[3]> ");
     terminal.send("WATCH w\rSET w 1\rMULTI\rSELECT 4\r", "multi[4]> ").send("EXEC\r", "skink[3]> ");
     // A new connection must not forget the failure.

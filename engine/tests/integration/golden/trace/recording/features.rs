@@ -280,7 +280,8 @@ pub(super) fn rows(recorder: &mut Recorder<'_>) {
     let on_row = |operation| RowCommand { key: KEY, operation };
     let set = |count, mode, revision, expiry| {
         let entries = (0..count).map(|number| (member(number), member(count))).collect();
-        on_row(RowOperation::Set { entries, mode, revision, expiry })
+        let increments = Vec::from_iter(skink_engine::command::Amount::parse(b"2.50").map(|it| ("sum".into(), it)));
+        on_row(RowOperation::Set { entries, increments, mode, revision, expiry })
     };
     recorder.set_notifications("AnKE");
     for count in [2, 300] {
@@ -296,7 +297,7 @@ pub(super) fn rows(recorder: &mut Recorder<'_>) {
         assert!(recorder.run(set(1, PutMode::Upsert, None, Expiry::AtMs(1))).is_failure());
         let revision = recorder.execution.engine.store().revision_of((&KEY).into());
         for (deleted, revision, fails) in [(1, revision, false), (2, revision, true), (count, None, false)] {
-            let fields = (0..deleted).map(member).collect();
+            let fields = (0..deleted).map(member).chain(["sum".into()]).collect();
             assert_eq!(recorder.run(on_row(RowOperation::Delete { fields, revision })).is_failure(), fails);
         }
     }

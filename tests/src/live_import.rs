@@ -52,7 +52,12 @@ impl LiveImport {
 
     /// Presses Enter, unless the import has ended.
     pub fn confirm(&mut self) {
-        let _ = self.child.stdin.as_mut().map(|stdin| writeln!(stdin));
+        self.enter("");
+    }
+
+    /// Types a line, unless the import has ended.
+    pub fn enter(&mut self, line: &str) {
+        let _ = self.child.stdin.as_mut().map(|stdin| writeln!(stdin, "{line}"));
     }
 
     /// Closes stdin.

@@ -3,6 +3,7 @@
 use crate::{Wire, watchdog};
 use rustix::process::Pid;
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -42,20 +43,42 @@ impl RedisServer {
         RedisServer::start_each_time(program, || arguments.iter().map(ToString::to_string).collect())
     }
 
+    /// Starts a Valkey Sentinel with these lines of configuration.
+    ///
+    /// # Panics
+    /// Panics if it does not start.
+    pub fn start_sentinel(configuration: &str) -> RedisServer {
+        RedisServer::spawn(|folder| {
+            let (file, mut command) = (folder.join("sentinel.conf"), Command::new("valkey-server"));
+            std::fs::write(&file, configuration).expect("the folder is writable");
+            command.arg(file).arg("--sentinel");
+            command
+        })
+    }
+
     /// Like [`RedisServer::start_program`], with new arguments for each attempt.
     pub(crate) fn start_each_time(program: &str, mut arguments: impl FnMut() -> Vec<String>) -> RedisServer {
+        RedisServer::spawn(|_| {
+            let mut command = Command::new(program);
+            command.args(["--save", "", "--appendonly", "no", "--slowlog-log-slower-than", "-1"]).args(arguments());
+            command
+        })
+    }
+
+    /// Runs a command, which is made from the server's folder, with a free port.
+    fn spawn(mut command: impl FnMut(&Path) -> Command) -> RedisServer {
         let folder = tempfile::tempdir().expect("a folder for it");
         // Another process may take the port before Redis binds it, so retry with a new one.
         for _ in 0..10 {
             let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
             let address = free.expect("there are free ports");
-            let mut child = Command::new(program)
+            let mut command = command(folder.path());
+            let program = command.get_program().display().to_string();
+            let mut child = command
                 // `SORT ALPHA` depends on the locale.
                 .env("LC_ALL", "C")
                 .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
-                .args(["--save", "", "--appendonly", "no", "--slowlog-log-slower-than", "-1", "--dir"])
-                .arg(folder.path())
-                .args(arguments())
+                .current_dir(folder.path())
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .spawn()
@@ -73,7 +96,7 @@ impl RedisServer {
             }
             watchdog::forget(Pid::from_child(&child));
         }
-        panic!("{program} does not start");
+        panic!("{:?} does not start", command(folder.path()));
     }
 
     /// Returns its address, as `HOST:PORT`.

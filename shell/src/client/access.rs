@@ -96,6 +96,10 @@ impl Access {
         self.password = Some(Arc::new(secret::Line::new(password.to_vec())));
     }
 
+    pub(super) fn log_out(&mut self) {
+        (self.user, self.password) = (None, None);
+    }
+
     /// Returns the `HELLO` request that opens a connection. A user without a password accepts the empty one.
     pub(super) fn hello_request(&self) -> Vec<&[u8]> {
         match (self.user.as_deref(), self.password.as_deref().map(secret::Line::reveal)) {

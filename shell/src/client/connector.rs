@@ -62,6 +62,11 @@ impl Connector {
         self.0.iter_mut().for_each(|(_, access)| access.log_in(user, password));
     }
 
+    /// Makes all later connections do without a user and a password.
+    pub fn log_out(&mut self) {
+        self.0.iter_mut().for_each(|(_, access)| access.log_out());
+    }
+
     /// Returns the database that new connections select.
     pub fn database(&self) -> Space {
         self.0.first().map(|(_, access)| access.database).unwrap_or_default()

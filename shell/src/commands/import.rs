@@ -4,15 +4,20 @@
 //! The input is read twice, one batch at a time. The first pass checks everything and writes nothing, so that bad input
 //! leaves the database unchanged. The second pass writes.
 
+mod assessment;
+mod filter;
 mod follow;
+mod hazards;
 mod input;
 mod keyspace;
 mod libraries;
 mod migration;
 mod redirect;
 mod routed;
+mod sentinel;
 mod source;
 mod target;
+mod warnings;
 mod writers;
 mod writes;
 
@@ -124,11 +129,12 @@ pub enum Cause {
 /// Fails if the input is invalid or the server fails. The error says whether anything was written.
 pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     if let Some(url) = &arguments.migration.from {
-        if arguments.migration.follow {
-            follow::run(url, &arguments.migration, &arguments.connection)?;
-        } else {
-            migration::run(url, &arguments.migration, &arguments.connection)?;
-        }
+        let summary = match arguments.migration.follow {
+            true => follow::run(url, &arguments.migration, &arguments.connection).map_err(ImportError::from),
+            false => migration::run(url, &arguments.migration, &arguments.connection).map_err(ImportError::from),
+        };
+        warnings::repeat();
+        let _ = writeln!(io::stderr(), "{}", summary?);
         return Ok(ExitCode::SUCCESS);
     }
     let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));

@@ -306,9 +306,9 @@ pub struct ImportArguments {
 #[group(requires = "from")]
 #[group(conflicts_with_all = ["file", "format", "key_column", "value_column", "existing", "ignore_checksums"])]
 pub struct MigrationArguments {
-    /// Copy all keys from this Redis or Valkey server, or from the Redis Cluster of this node, then compare both sides.
-    /// Stop its writers first, or pass --follow. The URL is `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end
-    /// with a database number, such as /3
+    /// Copy all keys from this Redis or Valkey server, from the master of this Sentinel, or from the Redis Cluster of
+    /// this node, then compare both sides. Stop its writers first, or pass --follow. The URL is
+    /// `redis://USER@HOST:PORT` (`rediss://` for TLS), and may end with a database number, such as /3
     #[arg(long, value_name = "URL")]
     pub from: Option<RedisUrl>,
     /// Copy while the source is in use, and keep copying the keys that change. When the import is ready, stop the
@@ -318,6 +318,19 @@ pub struct MigrationArguments {
     /// Accept a destination that has keys: rebuild those that the source has, and keep the others.
     #[arg(long)]
     pub replace: bool,
+    /// Copy only the keys that match this pattern, such as 'bull:*'. Can be repeated
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub matches: Vec<String>,
+    /// Leave out the keys that match this pattern, such as 'cache:*'. Can be repeated
+    #[arg(long, value_name = "PATTERN")]
+    pub exclude: Vec<String>,
+    /// Finish although a client of the source is still connected, if its name or address matches this pattern, such as
+    /// 'dashboard' or '10.0.0.7:*'. Can be repeated
+    #[arg(long, value_name = "PATTERN")]
+    pub ignore_client: Vec<String>,
+    /// The name of the master, if --from names a Sentinel that monitors several.
+    #[arg(long, value_name = "NAME")]
+    pub from_master: Option<String>,
     /// File whose first line is the source's password.
     #[arg(long, value_name = "FILE")]
     pub from_password_file: Option<PathBuf>,

@@ -197,12 +197,8 @@ fn read_stream<E: From<PageError>>(
     let entries = lane(None, field(&info, "length")?)?;
     let mut lanes = Vec::from_iter(entry_count.map(|_| entries));
     for group in field(&info, "groups")?.items().ok_or(Unexpected)? {
-        check_supported(group)?;
         let name = text(group, "name")?;
-        sink(owned(&[b"group", &name, &text(group, "last-delivered-id")?, &text(group, "entries-read")?]))?;
-        for consumer in field(group, "consumers")?.items().ok_or(Unexpected)? {
-            sink(owned(&[b"consumer", &name, &text(consumer, "name")?]))?;
-        }
+        group_elements(group)?.into_iter().try_for_each(&mut *sink)?;
         lanes.push(lane(Some(name), field(group, "pel-count")?)?);
     }
     // Merge the lanes by id. Each has one page in memory.
@@ -224,9 +220,54 @@ fn read_stream<E: From<PageError>>(
         }
         sink(element)?;
     }
-    let [id, added, deleted] =
-        ["last-generated-id", "entries-added", "max-deleted-entry-id"].map(|name| text(&info, name));
-    sink(vec![b"end".into(), id?, added?, deleted?])
+    sink(end_element(&info)?)
+}
+
+/// Returns all elements of a stream from a reply to `XINFO STREAM key FULL`. `shift_ms` is added to delivery times.
+///
+/// # Errors
+/// Fails if the reply leaves out some entries or pending entries, or shows state that Skink lacks.
+pub fn whole_stream(info: &Reply, shift_ms: i64) -> Result<Vec<Element>, PageError> {
+    check_supported(info)?;
+    let is_all = |items: usize, map, name| field(map, name).is_ok_and(|count| *count == Reply::Integer(items as i64));
+    let mut by_id = elements_of(ValueType::Stream, field(info, "entries")?).ok_or(Unexpected)?;
+    by_id.iter_mut().for_each(|entry| entry.insert(0, b"entry".into()));
+    let (mut elements, mut is_whole) = (Vec::new(), is_all(by_id.len(), info, "length"));
+    for group in field(info, "groups")?.items().ok_or(Unexpected)? {
+        elements.extend(group_elements(group)?);
+        let (name, pending) = (text(group, "name")?, field(group, "pending")?.items().ok_or(Unexpected)?);
+        is_whole &= is_all(pending.len(), group, "pel-count");
+        for row in pending {
+            let Some([Reply::Bulk(id), Reply::Bulk(consumer), Reply::Integer(time_ms), Reply::Integer(count)]) =
+                row.items()
+            else {
+                return Err(Unexpected);
+            };
+            let [time, count] = [time_ms.saturating_add(shift_ms).max(0), *count].map(|number| number.to_string());
+            by_id.push(owned(&[b"pending", id, &name, consumer, time.as_bytes(), count.as_bytes()]));
+        }
+    }
+    // The sort is stable, so an entry stays before its pending entries.
+    by_id.sort_by_cached_key(|element| element.get(1).and_then(|id| parse_id(id)));
+    elements.extend(by_id.into_iter().chain([end_element(info)?]));
+    if is_whole { Ok(elements) } else { Err(Unexpected) }
+}
+
+/// Returns the elements for a group and its consumers.
+fn group_elements(group: &Reply) -> Result<Vec<Element>, PageError> {
+    check_supported(group)?;
+    let name = text(group, "name")?;
+    let mut elements =
+        vec![owned(&[b"group", &name, &text(group, "last-delivered-id")?, &text(group, "entries-read")?])];
+    for consumer in field(group, "consumers")?.items().ok_or(Unexpected)? {
+        elements.push(owned(&[b"consumer", &name, &text(consumer, "name")?]));
+    }
+    Ok(elements)
+}
+
+fn end_element(info: &Reply) -> Result<Element, PageError> {
+    let [id, added, deleted] = ["last-generated-id", "entries-added", "max-deleted-entry-id"].map(|it| text(info, it));
+    Ok(vec![b"end".into(), id?, added?, deleted?])
 }
 
 impl Lane {

@@ -2,8 +2,10 @@
 
 mod collections;
 mod follow;
+mod hazards;
 mod migration;
 mod rdb;
+mod selection;
 
 use skink_tests::cluster::wait_until;
 use skink_tests::{Server, Watchdog, binary};

@@ -15,7 +15,8 @@ mod tracker;
 pub use error::FollowError;
 
 use super::keyspace::{KeyInfo, Scan, groups};
-use super::migration::{CLOCK_TOLERANCE_MS, Difference, Failure, GROUP_BYTES, Migration, Pass, concerns_key};
+use super::migration::{CLOCK_TOLERANCE_MS, Difference, Failure, GROUP_BYTES, Migration, Pass};
+use super::warnings;
 use super::writers::{CHANGES, Info};
 use super::writes::{is_staging_key, staging_key};
 use crate::client::{ConnectArguments, ErrorCode, RedisUrl, Reply, Timeouts};
@@ -23,7 +24,7 @@ use crate::config::cli::Existing;
 use crate::config::cli::MigrationArguments;
 use crate::dump::pages::PageError;
 use crate::terminal::numbers::{milliseconds, thousands};
-use crate::terminal::{progress, report};
+use crate::terminal::progress;
 use audit::{Audit, Writers};
 use error::Cause;
 use operator::{Operator, QUIET_TIME, Round, say};
@@ -31,6 +32,7 @@ use skink_engine::command::MAX_KEY_LEN;
 use skink_engine::key::ValueType;
 use sorted_set::Update;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracker::{Names, Tracker, require};
 
@@ -50,8 +52,13 @@ const SHOWN_KEYS: usize = 10;
 const TRACKED_STREAM_COMMANDS: [&str; 9] =
     ["xadd", "xdel", "xinfo", "xlen", "xpending", "xrange", "xread", "xrevrange", "xtrim"];
 
-/// Copies until the operator has stopped the writers and both sides are equal, and reports on stderr.
-pub fn run(url: &RedisUrl, arguments: &MigrationArguments, connection: &ConnectArguments) -> Result<(), FollowError> {
+/// Copies until the operator has stopped the writers and both sides are equal, and reports on stderr. Returns the
+/// summary.
+pub fn run(
+    url: &RedisUrl,
+    arguments: &MigrationArguments,
+    connection: &ConnectArguments,
+) -> Result<String, FollowError> {
     let mut follower = Follower::open(url, arguments, connection).map_err(FollowError::Rejected)?;
     follower.run().map_err(FollowError::Incomplete)
 }
@@ -142,18 +149,22 @@ impl Follower {
         };
         follower.align_clocks()?;
         follower.observe()?;
-        follower.check_databases().map(|()| follower)
+        follower.check_databases()?;
+        follower.migration.assess()?;
+        Ok(follower)
     }
 
-    fn run(&mut self) -> Result<(), Cause> {
+    fn run(&mut self) -> Result<String, Cause> {
         say("copying all keys; keep the application running until the import is ready");
         self.migration.copy_libraries(Existing::Replace)?;
         self.pass(Pass::Copy)?;
         loop {
             let round = self.round()?;
             self.operator.report(&round, if self.doubt.lengths { self.pass_time } else { Duration::ZERO });
-            if self.operator.confirms_within(ROUND_PAUSE)? && self.finish()? {
-                return Ok(());
+            if self.operator.confirms_within(ROUND_PAUSE)?
+                && let Some(summary) = self.finish()?
+            {
+                return Ok(summary);
             }
         }
     }
@@ -175,7 +186,7 @@ impl Follower {
         if low > limit || high < -limit {
             let offset_ms = low.midpoint(high);
             self.migration.source().shift_times(offset_ms);
-            report::warn(&format!(
+            warnings::warn(&format!(
                 "the destination's clock is {} {} the source's; expiry times are shifted by as much, so that keys keep \
                  their time to live",
                 milliseconds(offset_ms.unsigned_abs()),
@@ -190,7 +201,10 @@ impl Follower {
         self.observed = Instant::now();
         self.tracker.check()?;
         self.operator.check()?;
-        let info = Info::ask(self.migration.source().keyspace().client, &[b"INFO", b"all"])?;
+        let info = self.migration.source().statistics()?;
+        if !info.counts_changes() {
+            return Err(Cause::Refused { command: "INFO all".into(), reply: "an error".into() });
+        }
         let had_only_copied_databases = self.check_databases().is_ok();
         let (before, now) = (std::mem::replace(&mut self.info, info), &self.info);
         let has_run = |is_counted: fn(&str) -> bool| before.calls(is_counted) != now.calls(is_counted);
@@ -229,7 +243,7 @@ impl Follower {
     }
 
     fn warn(&self, warning: &str) {
-        self.migration.bar().suspend(|| report::warn(warning));
+        self.migration.bar().suspend(|| warnings::warn(warning));
     }
 
     /// Fails if the source has keys to copy in a database that has no counterpart.
@@ -273,7 +287,9 @@ impl Follower {
             self.databases.insert(database);
             self.select(database)?;
             let mut scan = Scan::of_whole_keys(size);
-            while let Some(names) = self.migration.source().keyspace().scan(&mut scan)? {
+            while let Some(mut names) = self.migration.source().keyspace().scan(&mut scan)? {
+                let scanned = names.len() as u64;
+                names.retain(|name| self.migration.filter().selects(name));
                 let infos = self.describe(&names)?;
                 if pass == Pass::Copy {
                     self.copy(database, &infos)?;
@@ -281,7 +297,7 @@ impl Follower {
                 // In the first pass, the destination has no earlier copy of a key that the source has lost.
                 self.mark_differences(if pass == Pass::Copy { &[] } else { &names }, infos)?;
                 let bar = self.migration.bar();
-                bar.inc(names.len() as u64);
+                bar.inc(scanned);
                 if bar.is_hidden() && self.operator.is_report_due() {
                     let total = progress::keys(bar.length().unwrap_or(0).max(bar.position()));
                     say(&format!("{label}: {} of about {total}", thousands(bar.position())));
@@ -383,14 +399,13 @@ impl Follower {
                     Err("it is left over from an import, whose staging keys have such names; delete it".into());
             } else if is_stream(&info) {
                 self.streams.insert(&info.key)?;
-                self.has_groups = self.has_groups
-                    || match source.request(&[b"XINFO", b"GROUPS", &info.key]) {
-                        Ok(groups) => groups.items().is_some_and(|groups| !groups.is_empty()),
-                        Err(error) if concerns_key(&error) => false,
-                        Err(error) => return Err(error.into()),
-                    };
             }
             infos.push(info);
+        }
+        if !self.has_groups {
+            let streams = infos.iter().filter(|info| is_stream(info));
+            let replies = source.pipeline(streams.map(|info| vec![&b"XINFO"[..], b"GROUPS", &info.key]))?;
+            self.has_groups = replies.iter().any(|groups| groups.items().is_some_and(|groups| !groups.is_empty()));
         }
         Ok(infos)
     }
@@ -465,10 +480,12 @@ impl Follower {
         self.differences(names, infos, Tracker::is_dirty)?.iter().try_for_each(|(name, _)| self.tracker.mark(name))
     }
 
-    /// Acts on a confirmation. Returns whether both sides are equal, and says why not otherwise.
-    fn finish(&mut self) -> Result<bool, Cause> {
+    /// Acts on a confirmation. Returns the summary if the move is complete, and says why not otherwise.
+    fn finish(&mut self) -> Result<Option<String>, Cause> {
         let started = Instant::now();
         say("finishing: copying the last changes");
+        self.operator.take_exemptions().iter().for_each(|pattern| self.migration.exempt(pattern));
+        self.migration.expect_no_writes()?;
         // Tracking does not report changes to libraries.
         let uncopied_libraries = self.migration.copy_libraries(Existing::Replace)?;
         self.observe()?;
@@ -486,14 +503,24 @@ impl Follower {
                 break (found, size);
             }
         };
-        // The counter also reveals a writer whose changes the last round has copied. It covers all databases.
-        let is_written = self.info.number(CHANGES) > changes && self.info.databases().all(|it| self.is_copied(it));
+        // A client that leaves before this check has made all its changes before the next one.
+        let hazard = self.migration.report_hazards()?;
+        let found = if found.differing.is_empty() { self.check_dirty()? } else { found };
+        self.observe()?;
+        // The counter also reveals a writer whose changes the last round has copied. It covers all keys.
+        let is_whole = self.migration.filter().selects_all() && self.info.databases().all(|it| self.is_copied(it));
+        let is_written = self.info.number(CHANGES) > changes && is_whole;
         let obstacle = if !found.differing.is_empty() {
             "the keys above have changed since the confirmation, or cannot be copied".into()
         } else if uncopied_libraries > 0 {
             "the function libraries above cannot be copied; correct or delete them at the source".into()
         } else if is_written {
             "a client has written to the source since the confirmation".into()
+        } else if let Some(name) = hazard {
+            format!(
+                "the source is still in use or may have failed over, as listed above (to accept what is harmless, enter \
+                 a line such as `ignore {name}`; * is a wildcard)"
+            )
         } else if self.audit.has_blocked_clients() {
             "a client of the destination is waiting in a blocking command, and must not be connected yet".into()
         } else if self.doubt.lengths {
@@ -504,19 +531,18 @@ impl Follower {
             cause.to_string()
         } else {
             let (keys, time) = (progress::keys(size), milliseconds(started.elapsed().as_millis() as u64));
-            say(&format!(
+            return Ok(Some(format!(
                 "imported {keys}; both sides are equal, {time} after the confirmation. Start the clients on Skink"
-            ));
-            return Ok(true);
+            )));
         };
         self.operator.expect_confirmation();
         let shown = if found.differing.is_empty() && is_written { found.changed } else { found.differing };
         shown.iter().for_each(|(database, key, what)| self.migration.print(*database, key, what));
         say(&format!(
             "nothing is finished: {obstacle}. Do not use Skink yet. The import keeps following: stop all writers, \
-             including idle workers and schedulers (CLIENT LIST at the source shows them), then press Enter again"
+             including idle workers and schedulers, then press Enter again"
         ));
-        Ok(false)
+        Ok(None)
     }
 
     /// Compares the keys that have changed since the last round, or that it could not copy. They stay dirty.
@@ -562,7 +588,7 @@ fn start_tracking(migration: &mut Migration) -> Result<(Tracker, Info), Cause> {
     } else if Info::ask(&mut second, &[b"INFO", b"server"])?.text("run_id") != info.text("run_id") {
         return Err(Cause::SeveralServers);
     }
-    Ok((Tracker::start(second)?, info))
+    Ok((Tracker::start(second, Arc::clone(migration.filter()))?, info))
 }
 
 fn is_untracked_stream_command(name: &str) -> bool {

@@ -4,11 +4,11 @@
 //! pages; only that path explains an error.
 
 use super::libraries::{self, Libraries};
+use super::warnings;
 use super::writers::{Info, WriterDetector};
 use crate::client::{Budget, Client, Collection, ErrorCode, Reply, elements_of};
 use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
-use crate::terminal::report;
 use skink_engine::command::{MAX_KEY_LEN, MAX_REPLY_LEN, max_member_len};
 use skink_engine::key::ValueType;
 use std::time::SystemTime;
@@ -46,10 +46,8 @@ pub struct Shape {
 impl KeyInfo {
     /// Returns the shape of a key that is read whole.
     pub fn small(&self) -> Option<&Shape> {
-        self.shape.as_ref().ok().filter(|shape| match shape.value_type {
-            ValueType::Stream => false,
-            other => shape.bytes <= SMALL_BYTES && (other == ValueType::String || shape.size <= SMALL_LEN),
-        })
+        let has_few_elements = |shape: &Shape| shape.value_type == ValueType::String || shape.size <= SMALL_LEN;
+        self.shape.as_ref().ok().filter(|shape| shape.bytes <= SMALL_BYTES && has_few_elements(shape))
     }
 
     /// Returns whether this is a set or hash that is too large to keep an order.
@@ -164,8 +162,18 @@ impl Keyspace<'_> {
         self.knows(&[b"CLIENT", b"STALE-READS", b"OFF"])
     }
 
+    /// Returns the default sections of `INFO`.
     pub fn info(&mut self) -> Result<Info, PageError> {
-        match Info::ask(self.client, &[b"INFO"]) {
+        self.ask_info(&[b"INFO"])
+    }
+
+    /// Returns all sections of `INFO`, which include the counts of commands.
+    pub fn statistics(&mut self) -> Result<Info, PageError> {
+        self.ask_info(&[b"INFO", b"all"])
+    }
+
+    fn ask_info(&mut self, request: &[&[u8]]) -> Result<Info, PageError> {
+        match Info::ask(self.client, request) {
             Err(Refused(_) | Unexpected) => Ok(Info::default()),
             info => info,
         }
@@ -186,7 +194,7 @@ impl Keyspace<'_> {
         match self.request(&libraries::LIST) {
             Err(Refused(text)) if concerns_request(&text) => {
                 if self.info()?.number("number_of_libraries") > 0 {
-                    report::warn(&format!("the source's function libraries are not copied: {text}"));
+                    warnings::warn(&format!("the source's function libraries are not copied: {text}"));
                 }
                 Ok(Libraries::new())
             }
@@ -265,6 +273,7 @@ impl Keyspace<'_> {
 
     /// Returns the whole value of each key, or `None` if it needs [`Keyspace::read`].
     pub fn read_small(&mut self, infos: &[KeyInfo]) -> Result<Vec<Option<Value>>, PageError> {
+        let count = SMALL_LEN.to_string();
         let requests = infos.iter().map(|info| -> Vec<&[u8]> {
             match info.small().map(|shape| shape.value_type) {
                 Some(ValueType::String | ValueType::ChunkedString) => vec![b"GET", &info.key],
@@ -272,7 +281,8 @@ impl Keyspace<'_> {
                 Some(ValueType::Set) => vec![b"SMEMBERS", &info.key],
                 Some(ValueType::Hash) => vec![b"HGETALL", &info.key],
                 Some(ValueType::SortedSet) => vec![b"ZRANGE", &info.key, b"0", b"-1", b"WITHSCORES"],
-                Some(ValueType::Stream) | None => vec![],
+                Some(ValueType::Stream) => vec![b"XINFO", b"STREAM", &info.key, b"FULL", b"COUNT", count.as_bytes()],
+                None => vec![],
             }
         });
         let replies = self.pipeline(requests)?;
@@ -281,7 +291,10 @@ impl Keyspace<'_> {
                 (ValueType::String, Reply::Bulk(string)) => Value::String(string),
                 (ValueType::String, _) => return None,
                 (value_type, reply) => {
-                    let elements = elements_of(value_type, &reply)?;
+                    let elements = match value_type {
+                        ValueType::Stream => pages::whole_stream(&reply, self.shift_ms).ok()?,
+                        _ => elements_of(value_type, &reply)?,
+                    };
                     Value::Part(Part { value_type, number: 1, is_last: true, elements })
                 }
             };

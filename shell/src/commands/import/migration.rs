@@ -1,27 +1,32 @@
 //! `skink import --from`: copies the keys of a Redis server, and compares both sides.
 //!
-//! 1. The copy scans the source, and replaces each key in the destination. It skips what it cannot read.
-//! 2. The comparison scans the source again, and reports each key that cannot be copied or that differs.
-//! 3. The sweep scans the destination. It removes staging keys, and reports the other keys that the source lacks.
+//! 1. The [assessment](super::assessment) scans the source, and reports what will not work on Skink.
+//! 2. The copy scans the source, and replaces each key in the destination. It skips what it cannot read.
+//! 3. The comparison scans the source again, and reports each key that cannot be copied or that differs.
+//! 4. The sweep scans the destination. It removes staging keys, and reports the other keys that the source lacks.
 //!
 //! No pass remembers keys, and each step can be repeated: a scan may return a key twice, and a replica may fail.
-//! Every pass stops when a [writer](super::writers) is detected at the source.
+//! Every pass stops when a [writer](super::writers) is detected at the source. The import neither starts nor
+//! succeeds while the source shows a [hazard](super::hazards).
 //!
 //! Either side may have shards. A pass scans each shard of one side in turn, and groups the keys by the other's shards.
 
 use super::BATCH_BYTES;
+use super::assessment::Assessment;
+use super::filter::{Globs, KeyFilter};
 use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigned};
 use super::libraries::{self, Libraries};
 use super::routed::Routed;
 use super::source::Source;
 use super::target::{self, Batch, Target, TargetError};
+use super::warnings;
 use super::writes::{Writes, is_staging_key};
 use crate::client::{AccessError, ConnectArguments, ErrorCode, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
 use crate::dump::pages::{self, PageError};
 use crate::dump::{Part, Place, Record, Value, describe_key, field_expiry};
 use crate::terminal::progress::{self, Unit};
-use crate::terminal::{report, sanitize::sanitize};
+use crate::terminal::sanitize::sanitize;
 use indicatif::ProgressBar;
 use skink_engine::command::family::collection::member_hash;
 use skink_engine::key::{Space, ValueType};
@@ -29,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::iter::repeat;
+use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
 
@@ -48,6 +54,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SHOWN_KEPT: u64 = 20;
 /// The import stops at this many differences that only a writer explains.
 const MAX_MISMATCHES: u64 = 100;
+/// The most hazards that are listed.
+const SHOWN_HAZARDS: usize = 10;
 const RESTART_ADVICE: &str = "Then empty the destination's databases with FLUSHDB, and run the import again. Or run it \
     again with --replace, which keeps the keys that the source has deleted since, such as finished jobs";
 
@@ -66,6 +74,12 @@ pub enum MigrationError {
          queue workers and schedulers (CLIENT LIST at the source shows them). {RESTART_ADVICE}"
     )]
     Written,
+    /// The source showed a hazard at the end.
+    #[error(
+        "the keys are copied, but the source is still in use or may have failed over, as listed above; stop those \
+         clients, or pass --ignore-client for each that is harmless. {RESTART_ADVICE}"
+    )]
+    InUse,
     /// Many keys have changed on one side since the copy.
     #[error(
         "{MAX_MISMATCHES} keys have changed since the copy, so the import stopped: a client writes to the source or \
@@ -146,12 +160,12 @@ pub enum Difference {
     Mismatch(String),
 }
 
-/// Copies and compares, and reports on stderr.
+/// Copies and compares, and reports on stderr. Returns the summary.
 pub fn run(
     url: &RedisUrl,
     arguments: &MigrationArguments,
     connection: &ConnectArguments,
-) -> Result<(), MigrationError> {
+) -> Result<String, MigrationError> {
     let mut migration = Migration::open(url, arguments, connection).map_err(MigrationError::Rejected)?;
     migration.prepare(arguments.replace).map_err(MigrationError::Rejected)?;
     let shared = match (migration.run(arguments.replace), check_slots(&mut migration.sources)) {
@@ -162,8 +176,10 @@ pub fn run(
     if migration.differences > 0 {
         return Err(MigrationError::Differences(migration.differences));
     }
-    let _ = writeln!(io::stderr(), "imported {}; compared with the source, all are equal", progress::keys(shared));
-    Ok(())
+    if migration.report_hazards()?.is_some() {
+        return Err(MigrationError::InUse);
+    }
+    Ok(format!("imported {}; compared with the source, all are equal", progress::keys(shared)))
 }
 
 fn check_slots(sources: &mut Routed<Source>) -> Result<(), Failure> {
@@ -195,6 +211,9 @@ pub struct Migration {
     targets: Routed<Target>,
     /// The destination's database for each of the source's that can be copied.
     databases: BTreeMap<u32, Space>,
+    filter: Arc<KeyFilter>,
+    /// The hazards that the operator accepts.
+    exemptions: Globs,
     bar: ProgressBar,
     hasher: RandomState,
     differences: u64,
@@ -244,6 +263,8 @@ impl Migration {
             sources,
             targets,
             databases,
+            filter: Arc::new(KeyFilter::new(&arguments.matches, &arguments.exclude)),
+            exemptions: Globs::new(&arguments.ignore_client),
             bar: ProgressBar::hidden(),
             hasher: RandomState::new(),
             differences: 0,
@@ -274,9 +295,77 @@ impl Migration {
         }
         let skew_ms = self.source().now_ms()?.abs_diff(self.target().now_ms());
         if skew_ms >= CLOCK_TOLERANCE_MS {
-            report::warn(&format!("the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"));
+            warnings::warn(&format!(
+                "the two clocks differ by {skew_ms} ms, and so will the times at which keys expire"
+            ));
         }
+        self.expect_no_writes()?;
+        if let Some(name) = self.report_hazards()? {
+            return Err(Failure::Usage(format!(
+                "the source is still in use, as listed above; stop those clients, or pass --follow. If one is harmless, \
+                 exempt it, as in --ignore-client '{name}'"
+            )));
+        }
+        self.assess().map_err(|failure| match failure {
+            Failure::Source(PageError::Written) => {
+                Failure::Usage("a client wrote to the source; stop its writers, or pass --follow".into())
+            }
+            failure => failure,
+        })
+    }
+
+    /// Reports whether the source will work on Skink. It looks at every key, but reads no value.
+    pub fn assess(&mut self) -> Result<(), Failure> {
+        let infos: Vec<_> = self.sources.all().iter_mut().map(Source::statistics).collect::<Result<_, _>>()?;
+        let mut assessment = Assessment::of_servers(&infos, |database| self.databases.contains_key(&database));
+        let mut sizes = self.begin("checking")?;
+        sizes.retain(|database, _| self.databases.contains_key(database));
+        for (database, size) in sizes {
+            for source in self.sources.all() {
+                source.select(database)?;
+                let mut scan = Scan::new(size);
+                while let Some(mut keys) = source.keyspace().scan(&mut scan)? {
+                    let scanned = keys.len();
+                    keys.retain(|key| self.filter.selects(key));
+                    assessment.add_keys(database, &source.keyspace().describe(&keys)?, scanned - keys.len());
+                    self.bar.inc(scanned as u64);
+                }
+            }
+        }
+        self.bar.finish_and_clear();
+        assessment.print();
         Ok(())
+    }
+
+    /// Notes that the writers of the source are meant to be stopped from now on.
+    pub fn expect_no_writes(&mut self) -> Result<(), Failure> {
+        // Other applications may go on writing the keys that are left out.
+        let mut sources = self.sources.all().iter_mut().filter(|_| self.filter.selects_all());
+        Ok(sources.try_for_each(Source::expect_no_writes)?)
+    }
+
+    /// Accepts the hazards that have a name which matches `pattern`.
+    pub fn exempt(&mut self, pattern: &str) {
+        self.exemptions.add(pattern);
+    }
+
+    /// Lists the source's hazards that are not exempt. Returns a name of the first, if there are any.
+    pub fn report_hazards(&mut self) -> Result<Option<String>, Failure> {
+        let mut hazards = Vec::new();
+        for source in self.sources.all() {
+            hazards.extend(source.hazards()?);
+        }
+        hazards.retain(|hazard| !hazard.names.iter().any(|name| self.exemptions.matches(name.as_bytes())));
+        hazards.iter().take(SHOWN_HAZARDS).for_each(|hazard| self.print_line(&hazard.description));
+        if let Some(more @ 1..) = hazards.len().checked_sub(SHOWN_HAZARDS) {
+            self.print_line(&format!("and {more} more; CLIENT LIST at the source shows all clients"));
+        }
+        Ok(hazards.first().and_then(|hazard| hazard.names.first()).map(|name| sanitize(name)))
+    }
+
+    /// Returns the keys to copy.
+    pub fn filter(&self) -> &Arc<KeyFilter> {
+        &self.filter
     }
 
     /// Returns the current shard of the source.
@@ -307,7 +396,7 @@ impl Migration {
         let (shared, kept) = self.sweep(replaces)?;
         self.bar.finish_and_clear();
         if kept > 0 {
-            report::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
+            warnings::warn(&format!("kept {} that only the destination has", progress::keys(kept)));
         }
         self.check_writers().map(|()| shared)
     }
@@ -399,7 +488,8 @@ impl Migration {
             for shard in 0..self.sources.all().len() {
                 self.sources.choose(shard).select(from)?;
                 let mut scan = Scan::new(size);
-                while let Some(keys) = self.sources.current().keyspace().scan(&mut scan)? {
+                while let Some(mut keys) = self.sources.current().keyspace().scan(&mut scan)? {
+                    self.bar.inc(keys.extract_if(.., |key| !self.filter.selects(key)).count() as u64);
                     self.visit(pass, from, &keys)?;
                 }
             }
@@ -621,9 +711,10 @@ impl Migration {
                 continue;
             }
             let mut scan = Scan::new(size);
-            while let Some(keys) = self.ask(|mut target| target.scan(&mut scan))? {
+            while let Some(mut keys) = self.ask(|mut target| target.scan(&mut scan))? {
+                self.bar.inc(keys.len() as u64);
+                keys.retain(|key| self.filter.selects(key) || is_staging_key(key));
                 let scanned = keys.len() as u64;
-                self.bar.inc(scanned);
                 let extra = if source_sizes.contains_key(&from) { self.missing_keys(from, keys)? } else { keys };
                 shared += scanned - extra.len() as u64;
                 for info in self.ask(|mut target| target.describe(&extra))? {

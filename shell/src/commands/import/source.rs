@@ -1,9 +1,12 @@
 //! The Redis server that `skink import --from` reads, or each primary of a Redis Cluster: what kind it is, and its
 //! databases.
 
+use super::hazards::{Hazard, Lookout};
 use super::keyspace::Keyspace;
 use super::routed::{Routed, confirm};
-use super::writers::{MAX_DATABASES, WriterDetector};
+use super::sentinel::{Sentinel, is_sentinel};
+use super::warnings;
+use super::writers::{Info, MAX_DATABASES, WriterDetector};
 use crate::client::shards::{self, ListError, Shard};
 use crate::client::{AccessArguments, Client, ClientError, Connector, ErrorCode, RedisUrl, Reply, Timeouts};
 use crate::config::cli::MigrationArguments;
@@ -11,7 +14,7 @@ use crate::dump::pages::PageError::{Refused, Unexpected, Unsupported};
 use crate::dump::pages::{self, PageError};
 use crate::terminal::report;
 use skink_engine::key::slot::Slot;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 
 /// A connection to the source. Only reads are sent on it.
@@ -28,6 +31,8 @@ pub struct Source {
     only: Option<u32>,
     selected: u32,
     detector: WriterDetector,
+    /// `None` for a replica, whose clients cannot write.
+    lookout: Option<Lookout>,
     /// The slots of a primary in a Redis Cluster.
     slots: Option<Vec<Slot>>,
 }
@@ -47,52 +52,103 @@ impl Source {
             tls_key: arguments.from_tls_key.clone(),
         };
         let connector = Connector::new(&url.server, &access).map_err(|error| with_source_options(&error))?;
-        let connect = |connector: &Connector| Source::connect(connector, url.database, arguments.follow, max_value_len);
-        let mut first = connect(&connector)?;
+        let connect = |connector: &Connector, client, sentinel| {
+            Source::new(connector, client, sentinel, (url.database, arguments), max_value_len)
+        };
+        let (greeted, mut client) = match connector.connect(Timeouts::default()) {
+            Ok(client) => (connector.clone(), client),
+            Err(ClientError::Refused { .. }) if let Some(sentinel) = connect_to_open_sentinel(&connector) => sentinel,
+            Err(error) => return Err(unreachable(error)),
+        };
+        let mut first = match Sentinel::recognize(&greeted, &mut client, arguments.from_master.as_deref())? {
+            None => connect(&connector, client, None)?,
+            Some((sentinel, master)) => {
+                report::note(&format!("the Sentinel names {} as the master", master.address));
+                let connector = connector.named_by(sentinel.address(), &[master.address]);
+                connect(&connector, connect_to(&connector)?, Some(sentinel))?
+            }
+        };
         let seed = first.client.address().to_string();
         let mut sources = if first.client.is_cluster() {
             let open = |shard: &Shard| {
                 let unserved = || Refused(format!("no primary has slots {}; repair the cluster first", shard.ranges()));
                 let primary = shard.servers.get(..1).ok_or_else(unserved)?;
-                let source = connect(&connector.named_by(&seed, primary))?;
+                let connector = connector.named_by(&seed, primary);
+                let source = connect(&connector, connect_to(&connector)?, None)?;
                 Ok::<_, PageError>(Source { slots: Some(shard.slots.clone()), ..source })
             };
             Routed::open(&shards::list(&mut first.client).map_err(unlisted)?, open)?
         } else {
             Routed::single(first)
         };
-        let mut warned = BTreeSet::new();
-        sources.all().iter().flat_map(Source::warnings).filter(|text| warned.insert(*text)).for_each(report::warn);
+        sources.all().iter().flat_map(Source::warnings).for_each(warnings::warn);
         Ok(sources)
     }
 
-    fn connect(
+    fn new(
         connector: &Connector,
-        only: Option<u32>,
-        is_in_use: bool,
+        client: Client,
+        sentinel: Option<Sentinel>,
+        (only, arguments): (Option<u32>, &MigrationArguments),
         max_value_len: usize,
     ) -> Result<Source, PageError> {
         let mut source = Source {
             connector: connector.clone(),
-            client: connect(connector)?,
-            is_in_use,
+            client,
+            is_in_use: arguments.follow,
             shift_ms: 0,
             max_value_len,
             has_field_expiry: false,
             only,
             selected: 0,
             detector: WriterDetector::default(),
+            lookout: None,
             slots: None,
         };
         source.check_kind()?;
         source.has_field_expiry = source.keyspace().knows(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""])?;
-        source.detector = WriterDetector::new(source.keyspace().info()?, only);
+        let info = source.keyspace().info()?;
+        if !info.is("role", "slave") || sentinel.is_some() {
+            source.lookout.insert(Lookout::new(source.client.address(), sentinel, only)).note_replicas(&info);
+            if let Reply::Error(_) = source.client.request(&[b"CLIENT", b"LIST", b"TYPE", b"master"])? {
+                warnings::warn(
+                    "the source refuses CLIENT LIST, so an idle client may go unnoticed; allow +client|list",
+                );
+            }
+        }
+        let is_filtered = !arguments.matches.is_empty() || !arguments.exclude.is_empty();
+        source.detector = WriterDetector::new(info, only, is_filtered);
         Ok(source)
     }
 
-    /// Opens another connection to the server.
-    pub fn connect_again(&self) -> Result<Client, PageError> {
-        connect(&self.connector)
+    /// Opens another connection to the server, which is not taken for an application's.
+    pub fn connect_again(&mut self) -> Result<Client, PageError> {
+        let mut client = connect_to(&self.connector)?;
+        let id = pages::text(&client.request(&[b"HELLO", b"3"])?, "id")?;
+        self.lookout.iter_mut().for_each(|lookout| lookout.add_own_client(String::from_utf8_lossy(&id).into()));
+        Ok(client)
+    }
+
+    /// Returns all sections of `INFO`, or none if the user may not read them.
+    pub fn statistics(&mut self) -> Result<Info, PageError> {
+        let info = self.keyspace().statistics()?;
+        self.lookout.iter_mut().for_each(|lookout| lookout.note_replicas(&info));
+        Ok(info)
+    }
+
+    /// Notes that from now on no client should send a write command.
+    pub fn expect_no_writes(&mut self) -> Result<(), PageError> {
+        let statistics = self.statistics()?;
+        if let Some(lookout) = &mut self.lookout {
+            lookout.set_baseline(statistics);
+        }
+        Ok(())
+    }
+
+    /// Returns the signs that an application still uses the server, or has moved to another.
+    pub fn hazards(&mut self) -> Result<Vec<Hazard>, PageError> {
+        let info = self.statistics()?;
+        self.lookout.as_ref().map_or(Ok(Vec::new()), |lookout| lookout.hazards(&mut self.client, &info))
     }
 
     /// Sets [`Keyspace::shift_ms`].
@@ -102,17 +158,14 @@ impl Source {
 
     fn check_kind(&mut self) -> Result<(), PageError> {
         let mut server = self.keyspace();
-        let reason = match &pages::text(&server.request(&[b"HELLO", b"3"])?, "mode")?[..] {
-            b"sentinel" => "it is a Sentinel; name its master, which SENTINEL GET-MASTER-ADDR-BY-NAME returns",
-            // The destination is a Skink server, so this also rules out a copy of a cluster onto itself.
-            _ if server.is_skink()? => {
-                "it is a Skink server, perhaps the same as the destination; to copy between two clusters, run `skink \
+        // The destination is a Skink server, so this also rules out a copy of a cluster onto itself.
+        let reason = if server.is_skink()? {
+            "it is a Skink server, perhaps the same as the destination; to copy between two clusters, run `skink \
                  export --connect OLD | skink import --connect NEW`"
-            }
-            _ if !server.knows(&[b"PEXPIRETIME", b""])? => {
-                "it is older than Redis 7; start a newer Redis as its replica, and import from that"
-            }
-            _ => return Ok(()),
+        } else if !server.knows(&[b"PEXPIRETIME", b""])? {
+            "it is older than Redis 7; start a newer Redis as its replica, and import from that"
+        } else {
+            return Ok(());
         };
         Err(Unsupported(reason.into()))
     }
@@ -129,14 +182,9 @@ impl Source {
         let warnings = [
             (!info.counts_changes(), "the source refuses INFO persistence, so a writer may go unnoticed"),
             (info.is("master_link_status", "down"), "the source is a replica without a master, so it may lack writes"),
-            (info.number("number_of_libraries") > 0, "functions are not copied: Skink lacks FUNCTION; use EVAL"),
             (
                 info.number("number_of_cached_scripts") > 0,
                 "loaded scripts are not copied; most client libraries load them again after NOSCRIPT",
-            ),
-            (
-                self.only.is_some_and(|only| info.databases().any(|number| number != only)),
-                "other databases of the source have keys too; to copy all, remove the number from the URL",
             ),
         ];
         warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text))
@@ -201,11 +249,23 @@ impl Source {
     }
 }
 
-fn connect(connector: &Connector) -> Result<Client, PageError> {
-    connector.connect(Timeouts::default()).map_err(|error| match error {
+fn connect_to(connector: &Connector) -> Result<Client, PageError> {
+    connector.connect(Timeouts::default()).map_err(unreachable)
+}
+
+fn unreachable(error: ClientError) -> PageError {
+    match error {
         ClientError::NothingListens { address } => Refused(format!("no server is listening on {address}")),
         error => with_source_options(&error),
-    })
+    }
+}
+
+/// Connects without a user and a password, if that reaches a Sentinel. Many have none of their master's users.
+fn connect_to_open_sentinel(connector: &Connector) -> Option<(Connector, Client)> {
+    let mut anonymous = connector.clone();
+    anonymous.log_out();
+    let mut client = anonymous.connect(Timeouts::default()).ok()?;
+    is_sentinel(&mut client).ok()?.then_some((anonymous, client))
 }
 
 fn unlisted(error: ListError) -> PageError {

@@ -6,13 +6,13 @@ use super::keyspace::Keyspace;
 use super::libraries::{self, Libraries};
 use super::redirect::Redirecting;
 use super::routed::Routed;
+use super::warnings;
 use super::writes::Writes;
 use crate::client::info::Info;
 use crate::client::shards::{self, Coverage, ListError};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::config::cli::Existing;
 use crate::dump::{Place, Record, Request};
-use crate::terminal::report;
 use skink_engine::command::DEFAULT_MAX_VALUE_LEN;
 use skink_engine::key::Space;
 use std::collections::BTreeMap;
@@ -121,7 +121,7 @@ impl Target {
         let info = Info::of(&connector.read(&mut client, &[b"INFO", b"server"])?);
         // Importing into an old release is allowed, because that is the way back.
         if let Some(Err(warning)) = info.map(|info| info.check_release(client.address())) {
-            report::warn(&warning);
+            warnings::warn(&warning);
         }
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;

@@ -2,18 +2,40 @@
 //!
 //! Only proof stops an import, so that it succeeds once the writers of its keys are stopped. Doubt is a warning.
 
+use super::warnings;
 use crate::client::{Budget, Client, Reply};
 use crate::dump::pages::PageError;
-use crate::terminal::report;
-use std::collections::{BTreeMap, BTreeSet};
+use skink_server::redis::{Flags, table};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The field that counts the changes of all keys, except by expiry on a master.
 pub const CHANGES: &str = "rdb_changes_since_last_save";
-const MAX_INFO_LEN: usize = 16 << 20;
+/// Enough for the `CLIENT LIST` of 100,000 clients.
+const MAX_TEXT_LEN: usize = 64 << 20;
 /// A server that seems to have more databases is taken to ignore `SELECT`.
 pub const MAX_DATABASES: u32 = 1 << 17;
+
+/// Sends a request whose reply is one text.
+pub fn ask_text(client: &mut Client, request: &[&[u8]]) -> Result<String, PageError> {
+    let mut budget = Budget { total: MAX_TEXT_LEN, ..Budget::default() };
+    match client.pipeline_within([request.to_vec()].into_iter(), &mut budget)?.pop() {
+        Some(Reply::Verbatim(text) | Reply::Bulk(text)) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Some(Reply::Error(text)) => Err(PageError::Refused(text)),
+        _ => Err(PageError::Unexpected),
+    }
+}
+
+/// Returns whether a command can change keys, given its name in `commandstats`.
+pub fn may_write(name: &str) -> bool {
+    match name {
+        // The commands of a transaction count when they are queued, which may have been before the import.
+        "eval" | "evalsha" | "fcall" | "exec" => true,
+        "statement" => false,
+        _ => table::with_subcommands().find(|spec| spec.name == name).is_some_and(|spec| spec.flags.has(Flags::WRITE)),
+    }
+}
 
 /// The fields of `INFO`. There are none if the user may not run it.
 #[derive(Default)]
@@ -22,12 +44,7 @@ pub struct Info(BTreeMap<String, String>);
 impl Info {
     /// Sends an `INFO` request.
     pub fn ask(client: &mut Client, request: &[&[u8]]) -> Result<Info, PageError> {
-        let mut budget = Budget { total: MAX_INFO_LEN, ..Budget::default() };
-        let text = match client.pipeline_within([request.to_vec()].into_iter(), &mut budget)?.pop() {
-            Some(Reply::Verbatim(text) | Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
-            Some(Reply::Error(text)) => return Err(PageError::Refused(text)),
-            _ => return Err(PageError::Unexpected),
-        };
+        let text = ask_text(client, request)?;
         let fields = text.lines().take(MAX_DATABASES as usize).filter_map(|line| line.split_once(':'));
         Ok(Info(fields.map(|(name, value)| (name.into(), value.into())).collect()))
     }
@@ -47,6 +64,12 @@ impl Info {
         sum(lines.map(|(_, line)| line.as_str()), "calls")
     }
 
+    /// Returns the names of the commands that have run.
+    pub fn commands(&self) -> impl Iterator<Item = &str> {
+        let called = self.0.iter().filter(|(_, line)| !line.starts_with("calls=0,"));
+        called.filter_map(|(name, _)| name.strip_prefix("cmdstat_"))
+    }
+
     pub fn number(&self, name: &str) -> u64 {
         self.0.get(name).and_then(|value| value.parse().ok()).unwrap_or(0)
     }
@@ -62,6 +85,11 @@ impl Info {
     /// Returns the databases that have keys.
     pub fn databases(&self) -> impl Iterator<Item = u32> {
         self.numbered("db").map(|(number, _)| number)
+    }
+
+    /// Returns those databases with their numbers of keys.
+    pub fn sizes(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.numbered("db").map(|(number, line)| (number, sum([line].into_iter(), "keys")))
     }
 
     /// Adds up a count in lines like `db0:keys=2,expires=1` over all databases.
@@ -81,15 +109,16 @@ fn sum<'a>(lines: impl Iterator<Item = &'a str>, name: &str) -> u64 {
 pub struct WriterDetector {
     /// The database to copy, unless all are.
     only: Option<u32>,
+    /// Whether some keys are left out, which clients may go on writing.
+    is_filtered: bool,
     info: Info,
     sizes: BTreeMap<u32, u64>,
     checked: Option<Instant>,
-    warned: BTreeSet<&'static str>,
 }
 
 impl WriterDetector {
-    pub fn new(info: Info, only: Option<u32>) -> WriterDetector {
-        WriterDetector { only, info, ..WriterDetector::default() }
+    pub fn new(info: Info, only: Option<u32>, is_filtered: bool) -> WriterDetector {
+        WriterDetector { only, is_filtered, info, ..WriterDetector::default() }
     }
 
     /// Returns the latest `INFO`.
@@ -105,7 +134,7 @@ impl WriterDetector {
     pub fn check_size(&mut self, database: u32, size: u64) -> Result<(), PageError> {
         self.checked = Some(Instant::now());
         match self.sizes.insert(database, size) {
-            Some(before) if size > before => Err(PageError::Written),
+            Some(before) if size > before && !self.is_filtered => Err(PageError::Written),
             _ => Ok(()),
         }
     }
@@ -124,6 +153,7 @@ impl WriterDetector {
         };
         // The counter covers all databases, so it says nothing about one of them if another is in use.
         let mut is_proof = self.only.is_none_or(|only| before.databases().chain(after.databases()).eq([only, only]));
+        is_proof &= !self.is_filtered;
         if !before.is("role", "master") {
             // A replica also counts each key and hash field that expires. `INFO` has no number of such fields.
             let expired = before.total("expires").saturating_sub(after.total("expires"));
@@ -140,9 +170,7 @@ impl WriterDetector {
         } else {
             return Ok(());
         };
-        if self.warned.insert(warning) {
-            report::warn(warning);
-        }
+        warnings::warn(warning);
         Ok(())
     }
 }

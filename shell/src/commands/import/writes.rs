@@ -1,6 +1,6 @@
 //! The writes of an import. They are pipelined, and resent only after `MOVED`.
 //!
-//! A collection is built under a staging key, and renamed once it is complete. If one command builds it, all of that is
+//! A collection is built under a staging key, and renamed once it is complete. If it is small, all of that is
 //! one transaction. Otherwise the rename waits until every earlier write is known to have succeeded.
 //!
 //! A hash whose fields expire also has a placeholder field until then, so that it cannot vanish while it is built.
@@ -140,7 +140,7 @@ impl Writes {
                 has_placeholder = true;
             }
             requests.extend(rebuild.add(&staging, part.value_type, chunk).expect("the reader checks all elements"));
-            if is_first && chunks.len() == 1 && part.is_last && part.value_type != ValueType::Stream {
+            if is_first && chunks.len() == 1 && part.is_last {
                 self.publish(requests, place, record, &staging, has_placeholder);
                 return Ok(());
             }

@@ -243,3 +243,20 @@ fn bullmq_finishes_a_queue_that_was_followed_through_a_failover() {
     cluster.restart(leader);
     cluster.finish();
 }
+
+#[test]
+#[ignore = "needs Python, pip and valkey-server"]
+fn rq_runs_each_job_once_across_a_live_import() {
+    let _watchdog = Watchdog::minutes(10, "rq_runs_each_job_once_across_a_live_import");
+    let (valkey, skink) = (RedisServer::start_program("valkey-server", &[]), Server::start(&[]));
+    let mut application = start(&mut python(), &format!("rq_follow.py run redis://{} 200", valkey.address()));
+    assert_eq!(application.next().as_deref(), Some("started"));
+    let mut import = LiveImport::ready(valkey.address(), skink.address());
+    import.confirm();
+    assert!(import.wait_for("nothing is finished").contains("lib-name=redis-py"));
+    application.proceed();
+    let jobs = application.finish().concat();
+    import.succeed();
+    drop(valkey);
+    start(&mut python(), &format!("rq_follow.py finish redis://{} {jobs}", skink.address())).finish();
+}

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const READER: &str =
-    "~* +@read +select +info +time +function|list +ping +client|tracking +subscribe &__redis__:invalidate";
+    "~* +@read +select +info +time +function|list +client|list +ping +client|tracking +subscribe &__redis__:invalidate";
 const STREAM: &str = "XADD ? 1 f v; XADD ? 2 f v; XGROUP CREATE ? g 0; XREADGROUP GROUP g c COUNT 1 STREAMS ? >";
 
 fn lua(source: &RedisServer, script: &str) {
@@ -171,7 +171,8 @@ fn key_that_cannot_be_copied_postpones_the_end_until_it_is_gone() {
     let source = RedisServer::start_program("valkey-server", &["--databases", "32"]);
     let (skink, long) = (Server::start(&["--max-value-mb", "1"]), "k".repeat(40_000));
     execute(source.wire(), &format!("SET {long} v; SET string a; HSET hash a 1; RPUSH list {}", "a ".repeat(9000)));
-    let mut import = LiveImport::ready(source.address(), skink.address());
+    let mut import = LiveImport::start(source.address(), skink.address(), &[]);
+    assert!(!import.wait_for("start again with --exclude").contains("ready:"));
     lua(&source, "redis.call('RPUSH', 'list', string.rep('x', 2000000))");
     execute(source.wire(), "SETRANGE string 1048576 x; HEXPIRE hash 100000 FIELDS 1 a");
     import.confirm();
@@ -180,6 +181,7 @@ fn key_that_cannot_be_copied_postpones_the_end_until_it_is_gone() {
         assert_has(&text, report);
     }
     execute(source.wire(), &format!("DEL {long} list string; SETRANGE string 1048575 x"));
+    import.wait_for("ready:");
     execute(source.wire(), "SELECT 20; SET high v");
     import.confirm();
     import.wait_for("nothing is finished: the source has keys in database 20");

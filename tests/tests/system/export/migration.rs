@@ -15,7 +15,8 @@ fn address(redis: &RedisServer) -> String {
     redis.wire().stream().peer_addr().unwrap().to_string()
 }
 
-fn import(from: &str, to: &str, options: &[&str], code: i32) -> String {
+#[track_caller]
+pub fn import(from: &str, to: &str, options: &[&str], code: i32) -> String {
     let Ended { code: actual, err, .. } =
         run_at(to, &[&["import", "--from", &format!("redis://{from}")], options].concat(), "");
     assert_eq!(actual, Some(code), "{err}");
@@ -151,7 +152,10 @@ fn every_type_moves_in_and_out_without_a_write_to_the_source() {
         let [source, back] = [(); 2].map(|()| RedisServer::start_program(program, &[]));
         let (skink, from) = (Server::start(&[]), address(&source));
         fill(&source);
-        execute(source.wire(), "ACL SETUSER reader on >hunter2 ~* +@read +select +info +time +function|list; SAVE");
+        execute(
+            source.wire(),
+            "ACL SETUSER reader on >hunter2 ~* +@read +select +info +time +function|list +client|list; SAVE",
+        );
         let reader = format!("reader@{from}");
         let text = import(&reader, skink.address(), &["--from-password-file", &password], 0);
         assert_has(&text, "imported 1,217 keys");
@@ -206,7 +210,7 @@ fn comparison_reports_each_kind_of_difference() {
         changes.push(change.replace('?', &key.to_string()));
     }
     let before_comparison = |at: String, script: String| {
-        relay(&address(&source), "SCAN", 2, move || {
+        relay(&address(&source), "SCAN", 3, move || {
             execute(Wire::connect(&at), &script);
             true
         })
@@ -245,16 +249,17 @@ fn writer_stops_the_copy_and_the_comparison() {
         ("", "/0", ("SCAN", 1), "RPUSH queue job; LPOP queue"),
         ("blind:pass@", "", ("SCAN", 1), "SET b 1"),
         ("", "", ("SCAN", 2), "SET c 1"),
+        ("", "", ("SCAN", 3), "SET d 1"),
     ] {
         let from = format!("{user}{}{database}", disturb(&source, step, &source, script));
         let text = import(&from, skink.address(), &["--replace"], 1);
-        assert_eq!(query::<bool>(&skink, "EXISTS list"), step == ("SCAN", 2), "{script}");
+        assert_eq!(query::<bool>(&skink, "EXISTS list"), step == ("SCAN", 3), "{script}");
         assert!(text.contains("a client wrote to the source") && !text.contains("missing"), "{text}");
     }
     // Only the comparison reveals this writer.
     let set_all = |value| String::from_iter((0..150).map(|key| format!("SET {key} {value};"))) + "DEL list";
     execute(source.wire(), &set_all(1));
-    let from = format!("blind:pass@{}", disturb(&source, ("SCAN", 2), &source, &set_all(2)));
+    let from = format!("blind:pass@{}", disturb(&source, ("SCAN", 3), &source, &set_all(2)));
     assert_has(&import(&from, skink.address(), &["--replace"], 1), "100 keys have changed");
 
     execute(skink.wire(), "FLUSHDB");
@@ -280,20 +285,22 @@ fn change_at_any_primary_stops_the_copy_of_a_cluster() {
 
 #[test]
 #[ignore = "needs redis-server and valkey-server"]
-fn expiry_saves_and_idle_workers_are_not_writers() {
-    let _watchdog = Watchdog::minutes(5, "expiry_saves_and_idle_workers_are_not_writers");
+fn expiry_saves_and_readers_are_not_writers() {
+    let _watchdog = Watchdog::minutes(5, "expiry_saves_and_readers_are_not_writers");
     for program in ["redis-server", "valkey-server"] {
         let skink = Server::start(&[]);
         let [master, replica] =
             [(); 2].map(|()| RedisServer::start_program(program, &["--repl-diskless-sync-delay", "0"]));
         execute(replica.wire(), &format!("REPLICAOF {}", address(&master).replace(':', " ")));
         execute(master.wire(), "SET a 1; XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATECONSUMER s g c; WAIT 1 0");
-        let idle = "BRPOP q 0.5; XREADGROUP GROUP g c BLOCK 1 STREAMS s >; GET lease; PUBLISH c m; BGSAVE";
+        let idle = "XREAD BLOCK 500 STREAMS s $; GET lease; PUBLISH c m; BGSAVE";
         for (source, script) in [(&replica, "BRPOP q 0.5; GET lease"), (&master, idle)] {
             execute(master.wire(), "SET lease 1 PX 500; WAIT 1 0");
             let text = import(&disturb(source, ("SCAN", 1), &master, script), skink.address(), &["--replace"], 0);
             assert!(!text.contains("changed"), "{text}");
         }
+        let from = disturb(&master, ("SCAN", 1), &master, "BRPOP q 0.1");
+        assert_has(&import(&from, skink.address(), &["--replace"], 1), "a client has sent BRPOP");
         let from = disturb(&replica, ("SCAN", 1), &master, "INCR a; WAIT 1 0");
         assert_has(&import(&from, skink.address(), &["--replace"], 1), "a client wrote to the source");
     }
@@ -304,7 +311,7 @@ fn expiry_saves_and_idle_workers_are_not_writers() {
 fn keys_may_expire_at_any_step() {
     let _watchdog = Watchdog::minutes(5, "keys_may_expire_at_any_step");
     let (source, skink) = (RedisServer::start(), Server::start(&[]));
-    for (command, nth) in [("STRLEN", 1), ("GET", 1), ("LRANGE", 5), ("GET", 2)] {
+    for (command, nth) in [("STRLEN", 2), ("GET", 1), ("LRANGE", 5), ("GET", 2)] {
         execute(source.wire(), &format!("SET a 1 PX 1500; RPUSH b {}; PEXPIRE b 1500", "a ".repeat(9000)));
         let at = address(&source);
         let from = relay(&address(&source), command, nth, move || {
@@ -397,12 +404,13 @@ fn unreachable_databases_and_hidden_writes_are_reported() {
     let source = RedisServer::start_with(&["--rename-command", "SELECT", "choose"]);
     let (skink, from) = (Server::start(&[]), address(&source));
     execute(source.wire(), "SET a 1; SAVE");
-    let wire = std::sync::Mutex::new(Some(source.wire()));
-    let relay = relay(&from, "INFO", 2, move || {
-        execute(wire.lock().unwrap().take().unwrap(), "SET a 1; SAVE");
+    let at = from.clone();
+    let relay = relay(&from, "SCAN", 1, move || {
+        execute(Wire::connect(&at), "SET a 1; SAVE");
         true
     });
-    assert_has(&import(&relay, skink.address(), &[], 0), "can hide late writes");
+    let text = import(&relay, skink.address(), &[], 1);
+    assert!(text.contains("can hide late writes") && text.contains("a client has sent SET"), "{text}");
     execute(source.wire(), "choose 1; SET b 1");
     assert_has(&import(&from, skink.address(), &["--replace"], 1), "SELECT");
 }

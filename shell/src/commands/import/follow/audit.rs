@@ -7,9 +7,8 @@ use crate::client::show::{self, ReplicaRow};
 use crate::client::{Client, Timeouts};
 use crate::commands::import::migration::Failure;
 use crate::commands::import::target::{Sent, Target};
-use crate::commands::import::writers::Info;
+use crate::commands::import::writers::{Info, may_write};
 use crate::dump::pages::PageError;
-use skink_server::redis::{Flags, table};
 use skink_server::statement::ShowTopic;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -109,11 +108,5 @@ fn epoch(info: &Info) -> String {
 }
 
 fn writes(info: &Info) -> u64 {
-    let may_write = |name: &str| match name {
-        // The commands of a transaction count when they are queued, which may have been before the import.
-        "eval" | "evalsha" | "fcall" | "exec" => true,
-        "statement" => false,
-        _ => table::with_subcommands().find(|spec| spec.name == name).is_some_and(|spec| spec.flags.has(Flags::WRITE)),
-    };
     info.calls(may_write).saturating_add(info.number("write_statements"))
 }

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// The ACL rules that the source's user needs.
 pub const SOURCE_RULES: &str =
-    "~* +@read +select +info +time +function|list +ping +client|tracking +subscribe &__redis__:invalidate";
+    "~* +@read +select +info +time +function|list +client|list +ping +client|tracking +subscribe &__redis__:invalidate";
 
 /// Why an import with `--follow` failed.
 #[derive(Debug, Error)]

@@ -1,11 +1,13 @@
 //! The person or script that runs the import: confirmations on stdin, signals, and progress on stderr.
 
 use super::error::{Cause, FollowError};
+use crate::commands::import::warnings;
 use crate::terminal::numbers::milliseconds;
 use crate::terminal::{progress, report};
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::{Builder, sleep};
@@ -21,6 +23,9 @@ const STEADY_ROUNDS: u32 = 3;
 /// The time in which an empty stdin is noticed, before anything is written.
 const START_PAUSE: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Only this many bytes of a line are kept, and only this many exemptions until they are taken.
+const MAX_LINE_LEN: u64 = 1024;
+const MAX_EXEMPTIONS: usize = 1000;
 
 /// What a round has done.
 pub struct Round {
@@ -44,6 +49,8 @@ enum Phase {
 struct Input {
     has_line: AtomicBool,
     has_ended: AtomicBool,
+    /// The patterns from lines such as `ignore dashboard`.
+    exemptions: Mutex<Vec<String>>,
 }
 
 pub struct Operator {
@@ -53,6 +60,8 @@ pub struct Operator {
     /// The number of consecutive rounds that were long, and not shorter than the one before.
     steady_rounds: u32,
     reported: Instant,
+    /// Whether the operator was last told that the import can finish, if they have been told at all.
+    announced: Option<bool>,
 }
 
 impl Operator {
@@ -61,6 +70,7 @@ impl Operator {
         let mut signals = Signals::new([SIGINT, SIGTERM])?;
         Builder::new().spawn(move || {
             if let Some(signal) = signals.forever().next() {
+                warnings::repeat();
                 report::print(&FollowError::Incomplete(Cause::Interrupted));
                 std::process::exit(128 + signal);
             }
@@ -70,7 +80,7 @@ impl Operator {
         Builder::new().spawn(move || read_lines(&shared))?;
         sleep(START_PAUSE);
         let (previous_round, reported) = (Duration::MAX, Instant::now());
-        Ok(Operator { input, phase: Phase::Copying, previous_round, steady_rounds: 0, reported })
+        Ok(Operator { input, phase: Phase::Copying, previous_round, steady_rounds: 0, reported, announced: None })
     }
 
     /// Fails if the import needs a confirmation that cannot arrive.
@@ -106,6 +116,11 @@ impl Operator {
         Ok(false)
     }
 
+    /// Returns the patterns that have been entered with `ignore` since the previous call.
+    pub fn take_exemptions(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.input.exemptions.lock())
+    }
+
     /// Returns whether it is time for a line of progress, which the caller then prints.
     pub fn is_report_due(&mut self) -> bool {
         let is_due = self.reported.elapsed() >= REPORT_INTERVAL;
@@ -132,14 +147,23 @@ impl Operator {
             say(&format!("following: the last round took {time} for {}; {outlook}", progress::keys(round.keys)));
         }
         if self.steady_rounds == STEADY_ROUNDS {
-            report::warn(
+            warnings::warn(
                 "the rounds do not get shorter: keys change as fast as they are copied, or a large key changes all the \
                  time. Accept the expected stop, or stop the busiest writers first, drain long queues and trim streams",
             );
         }
         if self.phase == Phase::Copying && !is_shrinking {
             self.expect_confirmation();
-            say("ready: stop all writers of the source, then press Enter");
+        }
+        let can_finish = round.uncopied == 0;
+        if self.phase == Phase::Ready && self.announced.replace(can_finish) != Some(can_finish) {
+            say(match can_finish {
+                true => "ready: stop all writers of the source, then press Enter",
+                false => {
+                    "keep the application running: the keys above cannot be copied. Change or delete them at the \
+                     source, or press Ctrl-C and start again with --exclude PATTERN"
+                }
+            });
         }
     }
 }
@@ -149,18 +173,19 @@ pub fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Reads stdin to its end, without keeping any of it. Text that no line break follows is not a line.
+/// Reads stdin to its end. Text that no line break follows is not a line.
 fn read_lines(input: &Input) {
-    let mut stdin = io::stdin().lock();
-    loop {
-        match stdin.fill_buf() {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Ok([]) | Err(_) => return input.has_ended.store(true, SeqCst),
-            Ok(bytes) => {
-                input.has_line.fetch_or(bytes.contains(&b'\n'), SeqCst);
-                let len = bytes.len();
-                stdin.consume(len);
+    let (mut stdin, mut line) = (io::stdin().lock(), Vec::new());
+    while let Ok(1..) = stdin.by_ref().take(MAX_LINE_LEN).read_until(b'\n', &mut line) {
+        if let Some(text) = line.strip_suffix(b"\n").map(String::from_utf8_lossy) {
+            let pattern = text.trim().strip_prefix("ignore ").map(|it| it.trim().trim_matches('\'').to_string());
+            let mut exemptions = input.exemptions.lock();
+            if exemptions.len() < MAX_EXEMPTIONS {
+                exemptions.extend(pattern);
             }
+            input.has_line.store(true, SeqCst);
         }
+        line.clear();
     }
+    input.has_ended.store(true, SeqCst);
 }

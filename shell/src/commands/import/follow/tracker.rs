@@ -5,8 +5,9 @@
 
 use super::error::Cause;
 use crate::client::{Budget, Client, Reply};
+use crate::commands::import::filter::KeyFilter;
+use crate::commands::import::warnings;
 use crate::dump::pages::PageError;
-use crate::terminal::report;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -58,12 +59,12 @@ struct State {
 pub struct Tracker(Arc<Mutex<State>>);
 
 impl Tracker {
-    /// Tracks all changes from now on.
-    pub fn start(mut client: Client) -> Result<Tracker, Cause> {
+    /// Tracks all changes of the selected keys from now on.
+    pub fn start(mut client: Client, filter: Arc<KeyFilter>) -> Result<Tracker, Cause> {
         // Nothing is published on this channel. But by default, Redis limits the output buffers only of subscribers.
         client.send(&[b"SUBSCRIBE", b"__redis__:invalidate"]).map_err(PageError::from)?;
         if let Reply::Error(_) = client.receive(&mut Budget::default()).map_err(PageError::from)? {
-            report::warn(
+            warnings::warn(
                 "the source refuses SUBSCRIBE, so its memory grows without limit while this import is suspended or cut \
                  off; allow its user `+subscribe &__redis__:invalidate`",
             );
@@ -74,7 +75,7 @@ impl Tracker {
         let shared = Arc::clone(&state);
         Builder::new().spawn(move || {
             loop {
-                if let Err(cause) = ping(&mut client, &shared) {
+                if let Err(cause) = ping(&mut client, &filter, &shared) {
                     return shared.lock().failure = Some(cause);
                 }
                 sleep(PING_INTERVAL);
@@ -120,7 +121,7 @@ pub fn require(client: &mut Client, command: &str) -> Result<(), Cause> {
 }
 
 /// Sends `PING`, and records the reports that precede its reply.
-fn ping(client: &mut Client, state: &Mutex<State>) -> Result<(), Cause> {
+fn ping(client: &mut Client, filter: &KeyFilter, state: &Mutex<State>) -> Result<(), Cause> {
     client.send(&[b"PING"]).map_err(|error| Cause::Tracking(error.into()))?;
     loop {
         let mut budget = Budget { total: MAX_NAMES_MIB << 20, ..Budget::default() };
@@ -137,7 +138,9 @@ fn ping(client: &mut Client, state: &Mutex<State>) -> Result<(), Cause> {
                 let mut state = state.lock();
                 for name in names {
                     let Reply::Bulk(name) = name else { return Err(Cause::Tracking(PageError::Unexpected)) };
-                    state.dirty.insert(name)?;
+                    if filter.selects(name) {
+                        state.dirty.insert(name)?;
+                    }
                 }
             }
             _ => return Err(Cause::Tracking(PageError::Unexpected)),

@@ -111,7 +111,10 @@ fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> O
         _ if previous.is_any(&["SHOW"]) => matching(typed, syntax::topics()),
         _ if previous.is_any(&["HOT"]) => matching(typed, ["COMMANDS", "KEYS"]),
         _ if previous.is_any(&["COMMANDS", "KEYS"]) => matching(typed, ["FOR", "LIMIT"]),
-        _ if previous.is_any(&["EXPLAIN"]) => matching(typed, STATEMENT_KEYWORDS),
+        _ if previous.is_any(&["EXPLAIN"]) => {
+            let starts_query = |word: &&str| ["DESCRIBE", "SELECT", "VALUES", "WITH"].contains(word);
+            matching(typed, STATEMENT_KEYWORDS.into_iter().filter(|word| !starts_query(word)))
+        }
         _ if previous.is_any(&["IS"]) => matching(typed, ["NOT", "NULL"]),
         _ if previous.is_any(&["WHERE"]) => matching(typed, ["KEY"]),
         _ if matches!(unit, [.., order, _] if order.is_any(&["ORDER"])) => matching(typed, ["KEY", "SIZE"]),

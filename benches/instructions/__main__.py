@@ -39,6 +39,7 @@ def parse_arguments():
     add("--skink", type=program, default="target/release/skink", metavar="PROGRAM", help="default: %(default)s")
     add("--valkey", type=program, metavar="PROGRAM", help="also count this valkey-server")
     add("--profiles", type=Path, metavar="FOLDER", help="keep a profile of each workload, for callgrind_annotate")
+    add("--report", action="store_true", help="print lines of server, workload and instructions, and check no limits")
     return parser.parse_args()
 
 
@@ -77,15 +78,26 @@ def count_all(arguments, limit_of, folder):
     return excesses
 
 
+def print_report(arguments, folder):
+    """Prints the counts in the form that `skink-bench report` reads."""
+    servers = [Skink(arguments.skink, folder)] + ([Valkey(arguments.valkey)] if arguments.valkey else [])
+    for name in arguments.workloads or [name for name, workload in WORKLOADS.items() if not workload.is_replayed]:
+        for server in servers:
+            print(server.name, name, round(measure(server, name).instructions), flush=True)
+
+
 def main():
     arguments = parse_arguments()
     # Exit through the `with` blocks, which end the server and remove its files.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
     try:
-        recorded_platform, limit_of = limits.load()
-        is_enforced = limits.are_enforced(recorded_platform)
         with tempfile.TemporaryDirectory(prefix="skink-instructions.") as folder:
+            if arguments.report:
+                print_report(arguments, Path(folder))
+                return 0
+            recorded_platform, limit_of = limits.load()
+            is_enforced = limits.are_enforced(recorded_platform)
             excesses = count_all(arguments, limit_of, Path(folder))
     except MeasurementError as error:
         print(f"error: {error}", file=sys.stderr)

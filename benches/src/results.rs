@@ -20,7 +20,7 @@ const COUNTS: [&str; 4] = ["writes", "jobs", "errors", "kills"];
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `µs`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, a count such as `jobs`, or `x` for a ratio.
+    /// `ms`, `µs`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, `instructions`, a count such as `jobs`, or `x` for a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,
@@ -65,7 +65,8 @@ impl Series {
 
     /// Returns whether every value is better than every value of `other`. Otherwise the difference may be noise.
     pub fn beats(&self, other: &Self) -> bool {
-        if ["ms", "µs", "ns"].contains(&self.unit.as_str()) { self.is_below(other) } else { other.is_below(self) }
+        let is_cost = ["ms", "µs", "ns", "instructions"].contains(&self.unit.as_str());
+        if is_cost { self.is_below(other) } else { other.is_below(self) }
     }
 
     /// Formats the ratio of the medians, or "tie" if neither series beats the other.
@@ -102,6 +103,7 @@ impl Series {
         match self.unit.as_str() {
             "ms" if self.median() >= 1e3 => (1e3, " s".to_owned()),
             "/s" => (1e3, "k/s".to_owned()),
+            "instructions" => (1e3, "k".to_owned()),
             "x" => (1.0, "×".to_owned()),
             "%" => (1.0, "%".to_owned()),
             unit if COUNTS.contains(&unit) => (1.0, String::new()),

@@ -4,6 +4,7 @@
 //! remaining rounds, and the others continue.
 
 mod commands;
+mod instructions;
 mod jobs;
 mod scale;
 
@@ -151,6 +152,8 @@ pub enum Section {
     RoundTrips,
     /// Throughput of one server on lists, sets, hashes and sorted sets.
     Collections,
+    /// Instructions per request of one server.
+    Instructions,
     /// Point operations on a thousand and on a million elements.
     CollectionSize,
     /// What a second worker gains on one server.
@@ -198,6 +201,7 @@ impl Section {
             Self::Sidekiq => run.sidekiq(),
             Self::RoundTrips => run.round_trips(),
             Self::Collections => run.collections(),
+            Self::Instructions => run.instructions(),
             Self::CollectionSize => run.collection_size(),
             Self::Workers => run.workers(),
             Self::Sustained => run.sustained(),

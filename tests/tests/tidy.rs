@@ -379,7 +379,7 @@ fn markdown_links_resolve() {
 fn readme_is_short() {
     let readme = fs::read_to_string(root().join("README.md")).expect("there is a README");
     let lines = readme.lines().count();
-    assert!(lines <= 150, "README.md has {lines} lines; move details to a guide");
+    assert!(lines <= 130, "README.md has {lines} lines; move details to a guide");
     let wide = readme.lines().filter(|line| line.chars().count() > 120);
     expect_none("README.md has at most 120 columns, also where it is generated", wide.map(str::to_string).collect());
 }

@@ -67,7 +67,7 @@ pub enum Command {
     /// Load keys from JSON lines, CSV, an RDB file, or a running Redis or Valkey.
     ///
     /// A file is checked as a whole before any key is written.
-    Import(ImportArguments),
+    Import(Box<ImportArguments>),
     /// Show the health, the last backup, and each replica's disk, memory and load.
     Status(StatusArguments),
     /// Add, remove or replace a replica of a cluster.

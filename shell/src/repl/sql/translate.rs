@@ -15,7 +15,7 @@ pub fn with_query(sql: &Sql) -> Option<String> {
     let from_at = find("FROM", 1).filter(|at| where_at.is_none_or(|end| *at < end) && sql.string(at + 1).is_some());
     let named_at = if sql.is(0, "UPDATE") { sql.string(1).map(|_| 1) } else { from_at.map(|at| at + 1) };
     let tail_at = find(AFTER_CONDITIONS, where_at.unwrap_or(1)).unwrap_or(sql.len());
-    let mut conditions = where_at.map_or(Vec::new(), |at| vec![at + 1..tail_at]);
+    let mut conditions = Vec::from_iter(where_at.map(|at| at + 1..tail_at));
     let table = &match named_at {
         Some(at) => named_table(sql, at),
         None => take_pattern(sql, &mut conditions).map_or("'%'", |at| sql.token(at)).to_string(),

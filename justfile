@@ -73,6 +73,6 @@ release:
 ci *STAGES:
     .ci/run {{STAGES}}
 
-# Run the checks that only a release needs: the workflows, the benchmarks, the archive and the Debian package.
+# Run the checks that only a release needs: the workflows, the benchmarks, the packages and the containers.
 release-check:
     .ci/run release

@@ -57,7 +57,16 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: docker build -f shell/packaging/Containerfile --build-arg "SKINK_BUILD_COMMIT=${GITHUB_SHA:0:8}" -t skink .
+      - uses: actions/download-artifact@v4
+        with:
+          name: artifacts
+      # The image gets the binary that the build job has tested, which is also the archive's and the package's.
+      - name: Build the image
+        run: |
+          sha256sum --check --strict SHA256SUMS
+          mkdir prebuilt
+          tar -xf skink-*.tar.gz -C prebuilt --transform 's|.*/||' --wildcards '*/bin/skink' '*/THIRD-PARTY-NOTICES'
+          docker build -f shell/packaging/Containerfile --target prebuilt -t skink .
       - name: Run the image
         env:
           COMPOSE_FILE: shell/packaging/compose.yml

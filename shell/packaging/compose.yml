@@ -2,7 +2,8 @@
 #
 #   echo "SKINK_PASSWORD=$(openssl rand -hex 16)" > .env
 #   docker compose up --wait
-name: skink
+#
+# The file has no `name`, so that each copy is a project with its own containers and volumes, named after its directory.
 
 x-image: &image ${SKINK_IMAGE:-skink}
 
@@ -15,6 +16,8 @@ x-settings: &settings
   SKINK_SENTINEL_LISTEN: 0.0.0.0:27379
   # Libraries do not send their password to sentinels by default. Data needs it in any case.
   SKINK_SENTINEL_AUTH: optional
+  # For tools that `docker compose exec` starts: this replica first. They cannot reach the advertised addresses.
+  SKINK_CONNECT: 127.0.0.1:7379,skink-1:7379,skink-2:7379,skink-3:7379
 
 x-replica: &replica
   image: *image

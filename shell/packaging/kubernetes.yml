@@ -1,5 +1,5 @@
-# A cluster of three replicas, for Kubernetes 1.31 or newer. Set the image and create the two Secrets first, as
-# docs/guide/kubernetes.md describes.
+# A cluster of three replicas, for Kubernetes 1.31 or newer. First set the image in both places, and create the two
+# Secrets and the claim for backups, as docs/guide/kubernetes.md describes.
 
 # Gives each pod a stable name.
 apiVersion: v1
@@ -135,7 +135,11 @@ spec:
             - {name: data, mountPath: /var/lib/skink}
             - {name: tls, mountPath: /etc/skink/tls, readOnly: true}
             - {name: password, mountPath: /etc/skink/password, readOnly: true}
+            - {name: temporary, mountPath: /tmp}
       volumes:
+        # For tools that `kubectl exec` starts, such as an import from a pipe. It keeps their files off the data volume.
+        - name: temporary
+          emptyDir: {}
         - name: tls
           secret: {secretName: skink-tls, defaultMode: 0440}
         - name: password
@@ -147,3 +151,79 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 20Gi}
+---
+# The claim skink-backups is not in this file, so that `kubectl delete -f` does not delete the backups.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: skink-backup
+spec:
+  schedule: "17 * * * *"
+  # One run at a time can use the folder.
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/name: skink-backup
+    spec:
+      backoffLimit: 3
+      # A run that is stuck must not block all later ones. The next run continues an unfinished backup.
+      activeDeadlineSeconds: 21600
+      template:
+        metadata:
+          labels:
+            # Not `skink`, which the Services, the disruption budget and the anti-affinity select.
+            app.kubernetes.io/name: skink-backup
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 7379
+            runAsGroup: 7379
+            fsGroup: 7379
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: skink
+              image: registry.example/skink:VERSION
+              args:
+                - backup
+                # In a fixed order, because a backup is incremental only if it uses the same replica again.
+                - --from=skink-1.$(DOMAIN):7379,skink-2.$(DOMAIN):7379,skink-3.$(DOMAIN):7379
+                # A subdirectory, because the folder must be empty at first, and a volume may have lost+found.
+                - --to=/backups/skink
+                - --keep=48
+              env:
+                - name: NAMESPACE
+                  valueFrom:
+                    fieldRef:
+                      fieldPath: metadata.namespace
+                - name: DOMAIN
+                  value: skink-peers.$(NAMESPACE).svc
+                - name: SKINK_PASSWORD_FILE
+                  value: /etc/skink/password/password
+              resources:
+                requests: {cpu: 250m, memory: 256Mi}
+                limits: {memory: 1Gi}
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                - {name: ca, mountPath: /etc/skink/tls, readOnly: true}
+                - {name: password, mountPath: /etc/skink/password, readOnly: true}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: skink-backups}
+            # For --tls-ca, if clients use TLS.
+            - name: ca
+              secret:
+                secretName: skink-tls
+                defaultMode: 0440
+                items: [{key: ca.pem, path: ca.pem}]
+            - name: password
+              secret: {secretName: skink-password, defaultMode: 0440}

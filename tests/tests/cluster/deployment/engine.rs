@@ -25,9 +25,10 @@ const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// What an engine gives an image that sets no `PATH`.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Returns the arguments of each such instruction in the Containerfile's last stage.
+/// Returns the arguments of each such instruction in the stage `runtime`, on which both images are based.
 fn instructions(name: &str) -> impl Iterator<Item = &'static str> {
-    let (_, stage) = CONTAINERFILE.rsplit_once("\nFROM ").unwrap();
+    let (_, rest) = CONTAINERFILE.split_once(" AS runtime\n").unwrap();
+    let (stage, _) = rest.split_once("\nFROM ").unwrap();
     stage.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(' '))
 }
 
@@ -76,13 +77,10 @@ impl Engine {
         move_into_link_name_space(host.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
 
         let engine = Engine { namespaces, folder };
-        let copies =
-            instructions("COPY").filter_map(|copy| copy.strip_prefix("--from=build /source/")?.split_once(' '));
-        for (source, target) in copies.filter(|(_, target)| target.contains("/bin/")) {
-            let source = match source {
-                "target/dist/skink" => binary::skink().to_path_buf(),
-                _ => Path::new(REPOSITORY).join(source),
-            };
+        let copies = instructions("COPY").filter_map(|copy| copy.split_once(' '));
+        let scripts = copies.filter(|(_, target)| target.contains("/bin/"));
+        let scripts = scripts.map(|(source, target)| (Path::new(REPOSITORY).join(source), target));
+        for (source, target) in scripts.chain([(binary::skink().to_path_buf(), "/usr/bin/skink")]) {
             fs::create_dir_all(engine.in_image(target).parent().unwrap()).unwrap();
             fs::copy(source, engine.in_image(target)).unwrap();
         }

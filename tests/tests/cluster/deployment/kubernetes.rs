@@ -69,7 +69,8 @@ impl StatefulSet {
         for peer in REPLICAS {
             substitutions.push((format!("{name}-{peer}.{service}.{NAMESPACE}.svc"), self.addresses.host(peer)));
         }
-        for mount in items(&container["volumeMounts"]) {
+        // The process keeps this machine's `/tmp`, which holds the other volumes.
+        for mount in items(&container["volumeMounts"]).filter(|mount| mount["mountPath"] != "/tmp") {
             let folder = volumes.path().join(text(&mount["name"]));
             fs::create_dir(&folder).unwrap();
             substitutions.push((text(&mount["mountPath"]).into(), folder.display().to_string()));
@@ -77,7 +78,7 @@ impl StatefulSet {
         for claim in items(&self.object["spec"]["volumeClaimTemplates"]) {
             fs::create_dir(volumes.path().join(text(&claim["metadata"]["name"])).join("lost+found")).unwrap();
         }
-        for volume in items(&self.pod_spec()["volumes"]) {
+        for volume in items(&self.pod_spec()["volumes"]).filter(|volume| volume["secret"].is_object()) {
             let mode = volume["secret"]["defaultMode"].as_u64().unwrap().try_into().unwrap();
             for (file, contents) in self.secret(text(&volume["secret"]["secretName"])) {
                 let path = volumes.path().join(text(&volume["name"])).join(file);

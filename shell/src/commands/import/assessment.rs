@@ -1,21 +1,16 @@
 //! The report with which an import starts: whether what the source holds and does will work on Skink.
 
 use super::keyspace::KeyInfo;
-use super::warnings::warn;
+use super::warnings::{MAX_LISTED, list, warn};
 use super::writers::Info;
 use crate::dump::describe_key;
 use crate::terminal::{progress, report};
 use skink_server::redis::table;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most commands or keys that a warning names.
-const MAX_NAMED: usize = 10;
-/// Replicas, Sentinels and administrators send these commands, but applications do not.
-const OPERATIONAL: [&str; 9] =
-    ["bgrewriteaof", "cluster", "config", "failover", "psync", "replconf", "replicaof", "slaveof", "sync"];
-
-/// Skink knows these commands only to explain why it refuses them.
-const REFUSED: [&str; 4] = ["acl|deluser", "acl|save", "acl|setuser", "object|freq"];
+/// Replicas, Sentinels, monitoring tools and administrators send these commands, but applications do not.
+const OPERATIONAL: &str =
+    "acl bgrewriteaof cluster commandlog config failover latency memory module psync replconf replicaof slaveof sync";
 
 /// What has been found, over all shards of the source.
 #[derive(Default)]
@@ -55,7 +50,7 @@ impl Assessment {
         self.excluded_keys += excluded as u64;
         for (info, reason) in infos.iter().filter_map(|info| Some((info, info.shape.as_ref().err()?))) {
             self.unfit_keys += 1;
-            if self.examples.len() < MAX_NAMED {
+            if self.examples.len() < MAX_LISTED {
                 self.examples.push(describe_key(database.into(), &info.key, reason));
             }
         }
@@ -96,7 +91,9 @@ impl Assessment {
                 self.examples.join("\n  ")
             )),
         }
-        if self.excluded_keys > 0 {
+        if self.selected_keys == 0 && self.excluded_keys > 0 {
+            warn("--match and --exclude leave out every key; check their patterns");
+        } else if self.excluded_keys > 0 {
             warn(&format!("--match and --exclude leave out {}", progress::keys(self.excluded_keys)));
         }
     }
@@ -108,16 +105,11 @@ fn is_lacking(name: &str) -> bool {
     let has_subcommands =
         || table::with_subcommands().any(|it| it.name.split_once('|').is_some_and(|it| it.0 == parent));
     let is_known = table::with_subcommands().any(|it| it.name == name || it.name == parent && !has_subcommands());
-    !is_known && !OPERATIONAL.contains(&parent) || REFUSED.contains(&name)
+    !is_known && !OPERATIONAL.split(' ').any(|it| it == parent)
 }
 
 fn display(command: &str) -> String {
     format!("{:.50}", command.to_uppercase().replace('|', " "))
-}
-
-fn list(items: impl ExactSizeIterator<Item = String>) -> String {
-    let more = items.len().checked_sub(MAX_NAMED).filter(|more| *more > 0).map(|more| format!("and {more} more"));
-    Vec::from_iter(items.take(MAX_NAMED).chain(more)).join(", ")
 }
 
 #[cfg(test)]
@@ -126,7 +118,11 @@ mod tests {
 
     #[test]
     fn subcommands_are_checked_one_by_one() {
-        assert!(["json.set", "migrate", "acl|setuser", "memory|doctor"].into_iter().all(is_lacking));
-        assert!(!["set", "client|list", "xgroup|create", "object|encoding", "psync"].into_iter().any(is_lacking));
+        assert!(["json.set", "migrate", "client|nonsense"].into_iter().all(is_lacking));
+        assert!(
+            !["set", "client|list", "xgroup|create", "object|encoding", "psync", "memory|doctor"]
+                .into_iter()
+                .any(is_lacking)
+        );
     }
 }

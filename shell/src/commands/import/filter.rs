@@ -7,7 +7,7 @@ use skink_engine::command::{Matcher, Pattern};
 pub struct Globs(Vec<Matcher>);
 
 impl Globs {
-    pub fn new(patterns: &[String]) -> Globs {
+    fn new(patterns: &[String]) -> Globs {
         let mut globs = Globs::default();
         patterns.iter().for_each(|pattern| globs.add(pattern));
         globs

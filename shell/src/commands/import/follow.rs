@@ -504,7 +504,7 @@ impl Follower {
             }
         };
         // A client that leaves before this check has made all its changes before the next one.
-        let hazard = self.migration.report_hazards()?;
+        let has_hazards = self.migration.report_hazards(false)?;
         let found = if found.differing.is_empty() { self.check_dirty()? } else { found };
         self.observe()?;
         // The counter also reveals a writer whose changes the last round has copied. It covers all keys.
@@ -516,11 +516,10 @@ impl Follower {
             "the function libraries above cannot be copied; correct or delete them at the source".into()
         } else if is_written {
             "a client has written to the source since the confirmation".into()
-        } else if let Some(name) = hazard {
-            format!(
-                "the source is still in use or may have failed over, as listed above (to accept what is harmless, enter \
-                 a line such as `ignore {name}`; * is a wildcard)"
-            )
+        } else if has_hazards {
+            "the source is still in use or may have failed over, as listed above (only if one of those is harmless, enter \
+             the word ignore and its name or address)"
+                .into()
         } else if self.audit.has_blocked_clients() {
             "a client of the destination is waiting in a blocking command, and must not be connected yet".into()
         } else if self.doubt.lengths {

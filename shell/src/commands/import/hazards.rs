@@ -3,6 +3,7 @@
 //! Equal keys do not prove that a move is complete. An idle worker changes nothing until a job falls due, and a master
 //! that has been replaced never changes again. None of the signs is proof, so the operator can exempt each of them.
 
+use super::filter::Globs;
 use super::sentinel::Sentinel;
 use super::writers::{Info, ask_text, may_write};
 use crate::client::Client;
@@ -22,9 +23,42 @@ const GREETING: [&str; 3] = ["client|setinfo", "client|setname", "client|trackin
 
 /// A reason not to report success.
 pub struct Hazard {
-    /// The names by which the operator can exempt it. The first is the most specific.
-    pub names: Vec<String>,
+    pub subject: Subject,
     pub description: String,
+}
+
+/// What a hazard is about, with the names by which the operator can exempt it.
+pub enum Subject {
+    /// A connected client, with its address and its name.
+    Client(Vec<String>),
+    /// A write command that some client has sent.
+    Command(String),
+    /// A replica or a Sentinel, with its address.
+    Server(String),
+}
+
+/// The hazards that the operator accepts.
+#[derive(Default)]
+pub struct Exemptions {
+    patterns: Globs,
+    exact: BTreeSet<String>,
+}
+
+impl Exemptions {
+    pub fn add(&mut self, pattern: &str) {
+        self.patterns.add(pattern);
+        self.exact.insert(pattern.into());
+    }
+
+    /// Returns the name under which a hazard is exempt. A wildcard that is meant for the clients of a machine must not
+    /// hide a failover to that machine, so a server needs its exact address.
+    pub fn find<'a>(&self, subject: &'a Subject) -> Option<&'a String> {
+        match subject {
+            Subject::Client(names) => names.iter().find(|name| self.patterns.matches(name.as_bytes())),
+            Subject::Command(name) => Some(name).filter(|name| self.patterns.matches(name.as_bytes())),
+            Subject::Server(address) => Some(address).filter(|address| self.exact.contains(*address)),
+        }
+    }
 }
 
 /// What is known about a master besides its keys.
@@ -38,7 +72,7 @@ pub struct Lookout {
     own_clients: Vec<String>,
     /// The addresses of all replicas that the server has had during the import.
     replicas: BTreeSet<String>,
-    /// The statistics from when the writers were to be stopped, if no client has a reason to write after that.
+    /// The statistics from when the writers were to be stopped.
     baseline: Option<Info>,
 }
 
@@ -72,34 +106,35 @@ impl Lookout {
         }
         let mut hazards = Vec::from_iter(self.ask_sentinel()?);
         hazards.extend(self.lost_replicas(info));
-        let clients = self.clients(client, info)?;
-        // The statistics cover all databases.
-        let is_alone = self.only.is_none_or(|only| info.databases().all(|database| database == only));
-        let commands = self.baseline.iter().filter(|_| is_alone).flat_map(|baseline| {
-            let has_run = |name: &&str| info.calls(|it| it == *name) > baseline.calls(|it| it == *name);
-            // A client that is still connected has been named, which is more useful.
-            let is_new = |name: &&str| !clients.iter().any(|client| client.command == *name);
-            Vec::from_iter(info.commands().filter(|name| may_write(name)).filter(has_run).filter(is_new))
-        });
-        let commands = Vec::from_iter(commands.map(|name| Hazard {
-            names: vec![name.into()],
-            description: format!("a client has sent {} since the writers were to be stopped", name.to_uppercase()),
+        hazards.extend(self.clients(client, info)?);
+        let has_run = |name: &&str| {
+            self.baseline
+                .as_ref()
+                .is_some_and(|baseline| info.calls(|it| it == *name) > baseline.calls(|it| it == *name))
+        };
+        hazards.extend(info.commands().filter(|name| may_write(name)).filter(has_run).map(|name| Hazard {
+            subject: Subject::Command(name.into()),
+            description: format!("a client has sent the command {name} since the writers were to be stopped"),
         }));
-        Ok(hazards.into_iter().chain(clients.into_iter().map(|client| client.hazard)).chain(commands).collect())
+        Ok(hazards)
     }
 
     fn ask_sentinel(&self) -> Result<Option<Hazard>, PageError> {
         let Some(sentinel) = &self.sentinel else { return Ok(None) };
         let problem = match sentinel.master() {
             Ok(master) if master.address != self.address => {
-                return Err(Unsupported(format!("it has failed over to {}, so it may lack writes", master.address)));
+                let advice = "the same --from now leads to the new master";
+                return Err(Unsupported(format!("it has failed over to {}; {advice}", master.address)));
             }
             Ok(master) if master.is_failing_over => "is replacing the master".into(),
             Ok(_) => return Ok(None),
             Err(error) => format!("cannot confirm the master: {error}"),
         };
         let address = sentinel.address();
-        Ok(Some(Hazard { names: vec![address.into()], description: format!("the Sentinel {address} {problem}") }))
+        Ok(Some(Hazard {
+            subject: Subject::Server(address.into()),
+            description: format!("the Sentinel {address} {problem}"),
+        }))
     }
 
     fn lost_replicas(&self, info: &Info) -> Vec<Hazard> {
@@ -107,7 +142,7 @@ impl Lookout {
         let lost =
             self.replicas.iter().filter(|address| present.get(*address).is_none_or(|lag| *lag > MAX_REPLICA_LAG));
         let hazard = |address: &String| Hazard {
-            names: vec![address.clone()],
+            subject: Subject::Server(address.clone()),
             description: format!(
                 "the replica {address} has disconnected, so the source may have failed over; if ROLE at that address \
                  says master and the application has used it, start again and import from there"
@@ -116,7 +151,7 @@ impl Lookout {
         lost.map(hazard).collect()
     }
 
-    fn clients(&self, client: &mut Client, info: &Info) -> Result<Vec<Connected>, PageError> {
+    fn clients(&self, client: &mut Client, info: &Info) -> Result<Vec<Hazard>, PageError> {
         let mut list = || Ok::<_, PageError>(self.applications(&ask_text(client, &[b"CLIENT", b"LIST"])?));
         match list() {
             Ok(first) if first.is_empty() => Ok(Vec::new()),
@@ -125,18 +160,18 @@ impl Lookout {
                 Ok(list()?.into_iter().filter(|(id, _)| first.contains_key(id)).map(|(_, client)| client).collect())
             }
             Err(Refused(_)) => {
-                let description = "a client is waiting in a blocking command; allow +client|list to see which".into();
-                let hazard = Hazard { names: vec!["blocked".into()], description };
-                let blocked =
-                    (info.number("blocked_clients") > 0).then(|| Connected { command: String::new(), hazard });
-                Ok(Vec::from_iter(blocked))
+                let description = "a client is waiting in a blocking command; allow +client|list to see which, or exempt \
+                    it by the name blocked";
+                let hazard =
+                    Hazard { subject: Subject::Client(vec!["blocked".into()]), description: description.into() };
+                Ok(Vec::from_iter((info.number("blocked_clients") > 0).then_some(hazard)))
             }
             Err(error) => Err(error),
         }
     }
 
     /// Returns the clients in a reply to `CLIENT LIST` that may belong to an application, by their ids.
-    fn applications(&self, list: &str) -> BTreeMap<String, Connected> {
+    fn applications(&self, list: &str) -> BTreeMap<String, Hazard> {
         let application = |line: &str| {
             let fields = BTreeMap::from_iter(line.split(' ').filter_map(|pair| pair.split_once('=')));
             let field = |name: &str| fields.get(name).copied().unwrap_or_default();
@@ -156,18 +191,14 @@ impl Lookout {
             let details = ["name", "user", "lib-name"].into_iter().filter(|it| !matches!(field(it), "" | "default"));
             let details = String::from_iter(details.map(|it| format!(" {it}={:.100}", field(it))));
             let names = [name, address].into_iter().filter(|it| !it.is_empty()).map(String::from).collect();
-            let hazard = Hazard { names, description: format!("the client {address}{details} {activity}") };
-            (!is_harmless && !id.is_empty()).then(|| (id.to_string(), Connected { command: command.into(), hazard }))
+            let hazard = Hazard {
+                subject: Subject::Client(names),
+                description: format!("the client {address}{details} {activity}"),
+            };
+            (!is_harmless && !id.is_empty()).then(|| (id.to_string(), hazard))
         };
         list.lines().filter_map(application).collect()
     }
-}
-
-/// A client that may belong to an application.
-struct Connected {
-    /// Its latest command.
-    command: String,
-    hazard: Hazard,
 }
 
 /// Returns the seconds since each replica's last report, by its address.
@@ -196,7 +227,7 @@ id=4 addr=a:4 name=exporter flags=N db=0 cmd=slowlog|len
 id=5 addr=a:5 name= flags=b db=1 cmd=brpop
 id=6 addr=a:6 name= flags=b db=0 cmd=brpop user=default lib-name=
 id=7 addr=a:7 name=web idle=9 flags=N db=0 cmd=client|setinfo user=app lib-name=redis-py";
-        let found = lookout.applications(list).into_values().map(|client| client.hazard.description);
+        let found = lookout.applications(list).into_values().map(|hazard| hazard.description);
         let idle =
             "the client a:7 name=web user=app lib-name=redis-py is connected, and last sent CLIENT|SETINFO 9 s ago";
         assert_eq!(Vec::from_iter(found), ["the client a:6 is waiting in BRPOP", idle]);

@@ -13,13 +13,15 @@
 
 use super::BATCH_BYTES;
 use super::assessment::Assessment;
-use super::filter::{Globs, KeyFilter};
+use super::filter::KeyFilter;
+use super::hazards::{Exemptions, Hazard, Subject};
 use super::keyspace::{KeyInfo, Keyspace, Scan, concerns_request, groups, unsigned};
 use super::libraries::{self, Libraries};
 use super::routed::Routed;
 use super::source::Source;
 use super::target::{self, Batch, Target, TargetError};
 use super::warnings;
+use super::writers::Info;
 use super::writes::{Writes, is_staging_key};
 use crate::client::{AccessError, ConnectArguments, ErrorCode, RedisUrl, Timeouts};
 use crate::config::cli::{Existing, MigrationArguments};
@@ -89,7 +91,8 @@ pub enum MigrationError {
     /// The two sides differ in this number of keys.
     #[error(
         "the two sides differ in {}, listed above; all other keys were imported. Fix the causes, check that no writers \
-         are running, and run the import again with --replace",
+         are running, and run the import again with --replace. If the source has changed meanwhile, empty the \
+         destination's databases with FLUSHDB first, so that deleted keys do not return",
         progress::keys(*.0)
     )]
     Differences(u64),
@@ -176,7 +179,9 @@ pub fn run(
     if migration.differences > 0 {
         return Err(MigrationError::Differences(migration.differences));
     }
-    if migration.report_hazards()?.is_some() {
+    // The commands may be another application's, and a refusal now would cost the whole copy.
+    let is_partial = migration.is_partial()?;
+    if migration.report_hazards(is_partial)? {
         return Err(MigrationError::InUse);
     }
     Ok(format!("imported {}; compared with the source, all are equal", progress::keys(shared)))
@@ -212,8 +217,7 @@ pub struct Migration {
     /// The destination's database for each of the source's that can be copied.
     databases: BTreeMap<u32, Space>,
     filter: Arc<KeyFilter>,
-    /// The hazards that the operator accepts.
-    exemptions: Globs,
+    exemptions: Exemptions,
     bar: ProgressBar,
     hasher: RandomState,
     differences: u64,
@@ -259,12 +263,14 @@ impl Migration {
                 )));
             }
         }
+        let mut exemptions = Exemptions::default();
+        arguments.ignore_client.iter().for_each(|pattern| exemptions.add(pattern));
         Ok(Migration {
             sources,
             targets,
             databases,
             filter: Arc::new(KeyFilter::new(&arguments.matches, &arguments.exclude)),
-            exemptions: Globs::new(&arguments.ignore_client),
+            exemptions,
             bar: ProgressBar::hidden(),
             hasher: RandomState::new(),
             differences: 0,
@@ -300,11 +306,12 @@ impl Migration {
             ));
         }
         self.expect_no_writes()?;
-        if let Some(name) = self.report_hazards()? {
-            return Err(Failure::Usage(format!(
-                "the source is still in use, as listed above; stop those clients, or pass --follow. If one is harmless, \
-                 exempt it, as in --ignore-client '{name}'"
-            )));
+        if self.report_hazards(true)? {
+            return Err(Failure::Usage(
+                "the source is still in use or may have failed over, as listed above; stop its applications, or pass \
+                 --follow. Exempt what is harmless with --ignore-client and its name or address"
+                    .into(),
+            ));
         }
         self.assess().map_err(|failure| match failure {
             Failure::Source(PageError::Written) => {
@@ -339,9 +346,7 @@ impl Migration {
 
     /// Notes that the writers of the source are meant to be stopped from now on.
     pub fn expect_no_writes(&mut self) -> Result<(), Failure> {
-        // Other applications may go on writing the keys that are left out.
-        let mut sources = self.sources.all().iter_mut().filter(|_| self.filter.selects_all());
-        Ok(sources.try_for_each(Source::expect_no_writes)?)
+        Ok(self.sources.all().iter_mut().try_for_each(Source::expect_no_writes)?)
     }
 
     /// Accepts the hazards that have a name which matches `pattern`.
@@ -349,18 +354,32 @@ impl Migration {
         self.exemptions.add(pattern);
     }
 
-    /// Lists the source's hazards that are not exempt. Returns a name of the first, if there are any.
-    pub fn report_hazards(&mut self) -> Result<Option<String>, Failure> {
+    /// Lists the source's hazards that are not exempt, and returns whether there are any. If it `allows_commands`, a
+    /// write command is only a warning.
+    pub fn report_hazards(&mut self, allows_commands: bool) -> Result<bool, Failure> {
         let mut hazards = Vec::new();
         for source in self.sources.all() {
             hazards.extend(source.hazards()?);
         }
-        hazards.retain(|hazard| !hazard.names.iter().any(|name| self.exemptions.matches(name.as_bytes())));
+        let is_allowed = |hazard: &mut Hazard| allows_commands && matches!(hazard.subject, Subject::Command(_));
+        hazards.extract_if(.., is_allowed).for_each(|hazard| warnings::warn(&hazard.description));
+        let exempt = BTreeSet::from_iter(hazards.iter().filter_map(|it| self.exemptions.find(&it.subject)).cloned());
+        if !exempt.is_empty() {
+            warnings::warn(&format!("ignored at the source, as you asked: {}", warnings::list(exempt.into_iter())));
+        }
+        hazards.retain(|hazard| self.exemptions.find(&hazard.subject).is_none());
         hazards.iter().take(SHOWN_HAZARDS).for_each(|hazard| self.print_line(&hazard.description));
         if let Some(more @ 1..) = hazards.len().checked_sub(SHOWN_HAZARDS) {
             self.print_line(&format!("and {more} more; CLIENT LIST at the source shows all clients"));
         }
-        Ok(hazards.first().and_then(|hazard| hazard.names.first()).map(|name| sanitize(name)))
+        Ok(!hazards.is_empty())
+    }
+
+    /// Returns whether the source has keys that are not copied.
+    fn is_partial(&mut self) -> Result<bool, Failure> {
+        let infos: Vec<_> = self.sources.all().iter_mut().map(Source::statistics).collect::<Result<_, _>>()?;
+        let skips_database = infos.iter().flat_map(Info::databases).any(|it| !self.databases.contains_key(&it));
+        Ok(skips_database || !self.filter.selects_all())
     }
 
     /// Returns the keys to copy.

@@ -63,6 +63,7 @@ fn choose(client: &mut Client, name: Option<&str>) -> Result<Master, PageError> 
     match <[Master; 1]>::try_from(masters) {
         Ok([master]) => Ok(master),
         Err(_) if names.is_empty() => Err(Unsupported("it is a Sentinel that monitors no master".into())),
+        Err(_) if name.is_some() => Err(Unsupported(format!("--from-master must be one of its masters: {names:.500}"))),
         Err(_) => Err(Unsupported(format!("it is a Sentinel; choose a master with --from-master: {names:.500}"))),
     }
 }

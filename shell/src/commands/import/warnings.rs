@@ -3,6 +3,9 @@
 use crate::terminal::report;
 use parking_lot::Mutex;
 
+/// The most items in a list.
+pub const MAX_LISTED: usize = 10;
+
 /// The warnings that this process has printed.
 static PRINTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -22,4 +25,10 @@ pub fn repeat() {
         report::note("the warnings of this import, once more:");
         printed.iter().for_each(|warning| report::warn(warning));
     }
+}
+
+/// Joins the first few items, and counts the others.
+pub fn list(items: impl ExactSizeIterator<Item = String>) -> String {
+    let more = items.len().checked_sub(MAX_LISTED).filter(|more| *more > 0).map(|more| format!("and {more} more"));
+    Vec::from_iter(items.take(MAX_LISTED).chain(more)).join(", ")
 }

@@ -18,7 +18,7 @@ fn lua(source: &RedisServer, script: &str) {
 }
 
 /// Runs `script` at the source again and again, until `test` returns.
-fn with_writer<T>(source: &RedisServer, script: &str, test: impl FnOnce() -> T) -> T {
+pub fn with_writer<T>(source: &RedisServer, script: &str, test: impl FnOnce() -> T) -> T {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -157,7 +157,10 @@ fn writers_of_other_databases_and_readers_do_not_matter() {
     let (source, skink) = (RedisServer::start(), Server::start(&[]));
     execute(source.wire(), "SET a 1; SELECT 1; SET a 7");
     let text = with_writer(&source, "INCR a; SELECT 1; GET a", || {
-        let import = LiveImport::ready(&format!("{}/1", source.address()), &format!("redis://{}/0", skink.address()));
+        let (from, to) = (format!("{}/1", source.address()), format!("redis://{}/0", skink.address()));
+        // The source's statistics do not say in which database a command has run.
+        let mut import = LiveImport::start(&from, &to, &["--ignore-client", "incr"]);
+        import.wait_for("ready:");
         execute(skink.wire(), "GET a; STATEMENT COUNT");
         import.succeed()
     });

@@ -1,5 +1,6 @@
 //! An import does not report success while an application is attached to the source, or has moved to another master.
 
+use super::follow::with_writer;
 use super::migration::{assert_has, assert_same, execute, import};
 use skink_tests::cluster::wait_until;
 use skink_tests::{LiveImport, RedisServer, Server, Watchdog, Wire};
@@ -57,12 +58,31 @@ fn idle_clients_are_named_until_they_leave_or_are_exempt() {
 
 #[test]
 #[ignore = "needs valkey-server"]
+fn worker_that_connects_for_each_poll_is_noticed() {
+    let _watchdog = Watchdog::minutes(5, "worker_that_connects_for_each_poll_is_noticed");
+    let (source, skink) = (RedisServer::start_program("valkey-server", &[]), Server::start(&[]));
+    // Neither a filter nor an exempt client with the same command hides it.
+    let mut web = source.wire();
+    web.exchange("CLIENT SETNAME web; SET a 1; RPOP cache:jobs", "+OK; +OK; ");
+    let options = ["--exclude", "cache:*", "--ignore-client", "web"];
+    let mut live = LiveImport::start(source.address(), skink.address(), &options);
+    live.wait_for("ready:");
+    let text = with_writer(&source, "RPOP jobs", || {
+        live.confirm();
+        live.wait_for("nothing is finished")
+    });
+    assert_has(&text, "a client has sent the command rpop");
+    live.succeed();
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
 fn waiting_client_is_noticed_without_the_right_to_list_it() {
     let _watchdog = Watchdog::minutes(5, "waiting_client_is_noticed_without_the_right_to_list_it");
     let (source, skink) = (RedisServer::start_program("valkey-server", &[]), Server::start(&[]));
     execute(source.wire(), "ACL SETUSER reader on >pass ~* &* +@all -client|list");
     let (_worker, from) = (idle_worker(&source, "mailer"), format!("reader:pass@{}", source.address()));
-    assert_has(&import(&from, skink.address(), &[], 1), "--ignore-client 'blocked'");
+    assert_has(&import(&from, skink.address(), &[], 1), "the name blocked");
     assert_has(&import(&from, skink.address(), &["--ignore-client", "blocked"], 0), "refuses CLIENT LIST");
 }
 
@@ -71,13 +91,14 @@ fn waiting_client_is_noticed_without_the_right_to_list_it() {
 fn lost_replica_may_be_the_new_master() {
     let _watchdog = Watchdog::minutes(5, "lost_replica_may_be_the_new_master");
     let ([master, replica], skink) = (replicated("nopass"), Server::start(&[]));
-    let mut live = LiveImport::ready(master.address(), skink.address());
+    let mut live = LiveImport::start(master.address(), skink.address(), &["--ignore-client", "*"]);
+    live.wait_for("ready:");
     execute(replica.wire(), "REPLICAOF NO ONE; RPUSH jobs missed");
     wait_for_reply(&master, "INFO replication", "connected_slaves:0");
     live.confirm();
     assert_has(&live.wait_for("nothing is finished"), &format!("the replica {} has disconnected", replica.address()));
     live.enter(&format!("ignore {}", replica.address()));
-    live.expect_end(0, "both sides are equal");
+    live.expect_end(0, &format!("as you asked: {}", replica.address()));
 }
 
 #[test]

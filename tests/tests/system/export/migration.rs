@@ -300,7 +300,7 @@ fn expiry_saves_and_readers_are_not_writers() {
             assert!(!text.contains("changed"), "{text}");
         }
         let from = disturb(&master, ("SCAN", 1), &master, "BRPOP q 0.1");
-        assert_has(&import(&from, skink.address(), &["--replace"], 1), "a client has sent BRPOP");
+        assert_has(&import(&from, skink.address(), &["--replace"], 1), "a client has sent the command brpop");
         let from = disturb(&replica, ("SCAN", 1), &master, "INCR a; WAIT 1 0");
         assert_has(&import(&from, skink.address(), &["--replace"], 1), "a client wrote to the source");
     }
@@ -410,7 +410,7 @@ fn unreachable_databases_and_hidden_writes_are_reported() {
         true
     });
     let text = import(&relay, skink.address(), &[], 1);
-    assert!(text.contains("can hide late writes") && text.contains("a client has sent SET"), "{text}");
+    assert!(text.contains("can hide late writes") && text.contains("a client has sent the command set"), "{text}");
     execute(source.wire(), "choose 1; SET b 1");
     assert_has(&import(&from, skink.address(), &["--replace"], 1), "SELECT");
 }

@@ -19,7 +19,7 @@ fn report_precedes_the_copy_and_its_warnings_follow_it() {
     execute(skink.wire(), "FLUSHALL");
     execute(
         source.wire(),
-        "ACL SETUSER x; CONFIG SET maxmemory-policy allkeys-lru; SETRANGE big 2000000 x; SELECT 3; SET b 1",
+        "MIGRATE 127.0.0.1 1 none 0 1; CONFIG SET maxmemory-policy allkeys-lru; SETRANGE big 2000000 x; SELECT 3; SET b 1",
     );
     let mut live = LiveImport::start(&format!("{}/0", source.address()), skink.address(), &[]);
     let start = live.wait_for("copying all keys");
@@ -27,7 +27,7 @@ fn report_precedes_the_copy_and_its_warnings_follow_it() {
     live.wait_for("ready:");
     let text = live.succeed();
     let (_, end) = text.split_once("once more").unwrap();
-    for warning in ["Skink lacks: ACL SETUSER;", "policy allkeys-lru", "skipped: 3 (1 key)", "key \"big\": a value"] {
+    for warning in ["Skink lacks: MIGRATE;", "policy allkeys-lru", "skipped: 3 (1 key)", "key \"big\": a value"] {
         assert!(start.contains(warning) && end.contains(warning), "{warning}: {text}");
     }
 }
@@ -46,7 +46,8 @@ fn patterns_choose_the_keys() {
     assert!(!text.contains("only in the destination") && keys(&skink) == "job:1 other user", "{text}");
 
     execute(skink.wire(), "FLUSHALL");
-    let mut live = LiveImport::start(source.address(), skink.address(), &["--exclude", "cache:*"]);
+    let mut live =
+        LiveImport::start(source.address(), skink.address(), &["--exclude", "cache:*", "--ignore-client", "incr"]);
     assert_has(&live.wait_for("ready:"), "leave out 1 key");
     execute(source.wire(), "RENAME other cache:other; SET cache:new 1; RENAME cache:new new");
     live.confirm();

@@ -178,7 +178,7 @@ fn read_lines(input: &Input) {
     let (mut stdin, mut line) = (io::stdin().lock(), Vec::new());
     while let Ok(1..) = stdin.by_ref().take(MAX_LINE_LEN).read_until(b'\n', &mut line) {
         if let Some(text) = line.strip_suffix(b"\n").map(String::from_utf8_lossy) {
-            let pattern = text.trim().strip_prefix("ignore ").map(|it| it.trim().trim_matches('\'').to_string());
+            let pattern = text.trim().strip_prefix("ignore ").map(|it| it.trim().trim_matches(['\'', '"']).to_string());
             let mut exemptions = input.exemptions.lock();
             if exemptions.len() < MAX_EXEMPTIONS {
                 exemptions.extend(pattern);

@@ -43,9 +43,14 @@ def run():
     began = time.monotonic()
     while not select.select([sys.stdin], [], [], 0.05)[0]:
         jobs = add(jobs, 100 + int((time.monotonic() - began) * number) - jobs)
+    # RQ can strand a job that a worker is taking when it is told to stop, so the workers are idle by then.
+    while queue.finished_job_registry.count < jobs:
+        time.sleep(0.05)
     for worker in workers:
-        worker.terminate()
+        worker.kill()
         worker.join()
+    while queue.connection.info("clients")["blocked_clients"] > 0:
+        time.sleep(0.05)
     print(add(jobs, 20))
 
 

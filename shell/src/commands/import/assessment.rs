@@ -16,12 +16,12 @@ const OPERATIONAL: &str =
 #[derive(Default)]
 pub struct Assessment {
     /// `None` if a server has no statistics.
-    lacking_commands: Option<BTreeSet<String>>,
+    unsupported_commands: Option<BTreeSet<String>>,
     eviction_policies: BTreeSet<String>,
     skipped_databases: BTreeMap<u32, u64>,
     selected_keys: u64,
     excluded_keys: u64,
-    unfit_keys: u64,
+    uncopyable_keys: u64,
     /// The first of those, each with its reason.
     examples: Vec<String>,
 }
@@ -37,7 +37,8 @@ impl Assessment {
             *total = total.saturating_add(keys);
         }
         Assessment {
-            lacking_commands: has_statistics.then(|| commands.filter(|it| is_lacking(it)).map(display).collect()),
+            unsupported_commands: has_statistics
+                .then(|| commands.filter(|it| is_unsupported(it)).map(display).collect()),
             eviction_policies: infos.iter().flat_map(|info| info.text("maxmemory_policy")).map(String::from).collect(),
             skipped_databases,
             ..Assessment::default()
@@ -49,7 +50,7 @@ impl Assessment {
         self.selected_keys += infos.len() as u64;
         self.excluded_keys += excluded as u64;
         for (info, reason) in infos.iter().filter_map(|info| Some((info, info.shape.as_ref().err()?))) {
-            self.unfit_keys += 1;
+            self.uncopyable_keys += 1;
             if self.examples.len() < MAX_LISTED {
                 self.examples.push(describe_key(database.into(), &info.key, reason));
             }
@@ -59,12 +60,14 @@ impl Assessment {
     /// Prints a line or a warning on each topic.
     pub fn print(&self) {
         let ok = |text: &str| report::note(&format!("ok: {text}"));
-        match &self.lacking_commands {
+        match &self.unsupported_commands {
             None => warn("the source refuses INFO commandstats, so its commands are not checked against Skink's"),
-            Some(lacking) if lacking.is_empty() => ok("Skink has all commands that the source's clients have used"),
-            Some(lacking) => warn(&format!(
+            Some(unsupported) if unsupported.is_empty() => {
+                ok("Skink has all commands that the source's clients have used")
+            }
+            Some(unsupported) => warn(&format!(
                 "the source's clients have used commands that Skink lacks: {}; see docs/reference/differences.md",
-                list(lacking.iter().cloned())
+                list(unsupported.iter().cloned())
             )),
         }
         match self.eviction_policies.iter().find(|policy| *policy != "noeviction") {
@@ -83,7 +86,7 @@ impl Assessment {
                 "these databases of the source are skipped: {skipped}; a URL without a number copies databases 0 to 15"
             )),
         }
-        match self.unfit_keys {
+        match self.uncopyable_keys {
             0 => ok(&format!("{} to copy, with no oversized key or string", progress::keys(self.selected_keys))),
             count => warn(&format!(
                 "{} of the source cannot be copied; change or delete them, or skip them with --exclude PATTERN:\n  {}",
@@ -100,7 +103,7 @@ impl Assessment {
 }
 
 /// Returns whether an application that sends a command would fail on Skink. The name is like `set` or `client|list`.
-fn is_lacking(name: &str) -> bool {
+fn is_unsupported(name: &str) -> bool {
     let parent = name.split('|').next().unwrap_or(name);
     let has_subcommands =
         || table::with_subcommands().any(|it| it.name.split_once('|').is_some_and(|it| it.0 == parent));
@@ -114,15 +117,15 @@ fn display(command: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::is_lacking;
+    use super::is_unsupported;
 
     #[test]
     fn subcommands_are_checked_one_by_one() {
-        assert!(["json.set", "migrate", "client|nonsense"].into_iter().all(is_lacking));
+        assert!(["json.set", "migrate", "client|nonsense"].into_iter().all(is_unsupported));
         assert!(
             !["set", "client|list", "xgroup|create", "object|encoding", "psync", "memory|doctor"]
                 .into_iter()
-                .any(is_lacking)
+                .any(is_unsupported)
         );
     }
 }

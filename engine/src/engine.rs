@@ -53,7 +53,7 @@ pub use crate::checkpoint::{CheckpointInfo, Checkpoints, Cut, Images, MAX_HOLD, 
 pub use crate::directory::create::{EngineOptions, Identity};
 pub use crate::maintenance::{Compaction, CompactionStatus, ExpiryCursor, Maintenance};
 pub use crate::pacing::debt::{Debt, Gauges};
-pub use crate::pacing::disk_space::{DiskSpace, Headroom};
+pub use crate::pacing::disk_space::{DiskSpace, Headroom, Measurement};
 pub use crate::segment::{ExpiredKeys, Unnamed, Verdict};
 pub use crate::store::{
     Among, ChangeFeed, ChangeLog, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, SlotWatch,

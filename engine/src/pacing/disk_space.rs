@@ -64,6 +64,24 @@ impl Headroom {
     }
 }
 
+/// What a disk allows at one moment.
+#[derive(Debug, Default)]
+pub struct Measurement {
+    /// The bytes that each kind of write may still take. They are 0 for a kind that is refused for lack of space.
+    pub headroom: Headroom,
+    /// Whether waiting may increase the headroom.
+    pub can_reclaim: bool,
+    refusals: [Option<Fault>; WriteKind::ALL.len()],
+}
+
+impl Measurement {
+    /// Returns why even a small write of this kind does not fit, if it does not.
+    #[inline]
+    pub fn refusal(&self, kind: WriteKind) -> Option<&Fault> {
+        self.refusals[kind as usize].as_ref()
+    }
+}
+
 /// The parts of the floor at one moment, in bytes.
 #[derive(Clone, Copy)]
 struct Floor {
@@ -162,13 +180,29 @@ impl DiskSpace {
         }
     }
 
-    /// Measures the headroom. If that fails, it is unlimited: a write still detects a full disk.
-    pub fn headroom(&self) -> Headroom {
+    /// Measures the disk. If that fails, the headroom is unlimited: a write still detects a full disk.
+    ///
+    /// All parts of the result come from one reading of the free space. A compaction can start at any time, and a
+    /// second reading could contradict the first.
+    pub fn measure(&self) -> Measurement {
+        // Maintenance may free its last space just after the reading.
+        let could_reclaim = !self.is_exhausted();
         // In this order, a WAL file that is created in between counts twice rather than not at all.
         let floor = self.floor();
         let levels = Headroom::from_fn(|kind| self.level(floor, kind));
-        let above = |free: u64| Headroom::from_fn(|kind| free.saturating_sub(levels.get(kind)));
-        self.free_bytes().map_or(Headroom::UNLIMITED, above)
+        let Ok(free) = self.free_bytes() else {
+            return Measurement { headroom: Headroom::UNLIMITED, ..Measurement::default() };
+        };
+        let check = |kind| {
+            self.check_file_limits_for(kind)?;
+            self.compare_free(free, levels.get(kind), "accepting writes in")
+        };
+        let is_full = check(WriteKind::Add).is_err();
+        Measurement {
+            headroom: Headroom::from_fn(|kind| free.saturating_sub(levels.get(kind))),
+            can_reclaim: (could_reclaim || !self.is_exhausted()) && self.is_enough_to_reclaim(free),
+            refusals: WriteKind::ALL.map(|kind| is_full.then(|| check(kind).err())?.filter(Fault::is_transient)),
+        }
     }
 
     /// Decides whether a batch that writes at most `max_written` bytes may begin now (S6). Returns the bytes that are
@@ -190,9 +224,17 @@ impl DiskSpace {
 
     /// Returns whether waiting may free more space: maintenance has not run out of work, or there have been writes
     /// since.
-    pub fn can_reclaim(&self) -> bool {
-        let is_exhausted = self.exhausted_at.lock().is_some_and(|at| !self.has_written_since(at));
-        !is_exhausted && self.free_bytes().is_ok_and(|free| free >= self.reserve / 16)
+    fn can_reclaim(&self) -> bool {
+        !self.is_exhausted() && self.free_bytes().is_ok_and(|free| self.is_enough_to_reclaim(free))
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.exhausted_at.lock().is_some_and(|at| !self.has_written_since(at))
+    }
+
+    /// Returns whether `free` bytes suffice for the small files of a checkpoint.
+    fn is_enough_to_reclaim(&self, free: u64) -> bool {
+        free >= self.reserve / 16
     }
 
     /// Returns whether enough has been written since [`Store::written_bytes`] was `then` to try reclaiming again.
@@ -260,15 +302,16 @@ impl DiskSpace {
     }
 
     fn check_disk_space_beyond(&self, kind: WriteKind, bytes: u64) -> Result<(), Fault> {
-        if kind > WriteKind::Remove {
-            self.check_file_limits()?;
-        }
+        self.check_file_limits_for(kind)?;
         self.check_free(bytes.saturating_add(self.level(self.floor(), kind)), "accepting writes in")
     }
 
     /// Checks that the segment files may grow. A write that can never fit its file would block execution forever,
     /// including all later deletes.
-    fn check_file_limits(&self) -> Result<(), Fault> {
+    fn check_file_limits_for(&self, kind: WriteKind) -> Result<(), Fault> {
+        if kind <= WriteKind::Remove {
+            return Ok(());
+        }
         let largest = self.store.segments().iter().map(Segment::live_bytes).max().unwrap_or(0);
         let (most, limits) = (self.store.place().nearly_full_len(), self.data.disk().limits());
         if largest > most {
@@ -291,7 +334,10 @@ impl DiskSpace {
     }
 
     fn check_free(&self, needed: u64, action: &'static str) -> Result<(), Fault> {
-        let free = self.free_bytes()?;
+        self.compare_free(self.free_bytes()?, needed, action)
+    }
+
+    fn compare_free(&self, free: u64, needed: u64, action: &'static str) -> Result<(), Fault> {
         if free >= needed {
             return Ok(());
         }

@@ -29,7 +29,7 @@ use skink_engine::command::{
     CommandError, Cost, DEFAULT_MAX_VALUE_LEN, Demand, Excess, Growth, KeyGrowth, MAX_WRITTEN_LEN, Plan, Reply, Size,
     Sizes, WriteKind,
 };
-use skink_engine::engine::{Engine, Headroom};
+use skink_engine::engine::{Engine, Measurement};
 use skink_engine::env::memory::{MemoryBudget, SMALL_BUFFER};
 use skink_engine::key::{Key, KeyHash};
 use skink_engine::position::Instance;
@@ -102,14 +102,10 @@ pub struct Admission {
 }
 
 struct State {
-    /// When `own`, `outlook` and the refusals are measured again.
+    /// When `own` and `outlook` are measured again.
     stale_at: Duration,
-    own: Headroom,
+    own: Measurement,
     outlook: Outlook,
-    /// Why this replica refuses each kind of write, if it does.
-    refusals: [Option<String>; WriteKind::ALL.len()],
-    /// Whether waiting may increase `own`.
-    can_reclaim: bool,
     members: Members,
     smallest_memory: MemoryBudget,
     is_up_to_date: bool,
@@ -149,10 +145,8 @@ impl Admission {
     pub fn new(engine: Arc<Engine>) -> Arc<Admission> {
         let state = State {
             stale_at: Duration::ZERO,
-            own: Headroom::default(),
+            own: Measurement::default(),
             outlook: Outlook::default(),
-            refusals: Default::default(),
-            can_reclaim: false,
             members: Members::default(),
             smallest_memory: own_memory(&engine),
             is_up_to_date: false,
@@ -249,8 +243,8 @@ impl Admission {
     #[inline]
     fn check(&self, state: &mut State, demand: Demand, basis: Basis) -> Result<Grant, Denial> {
         let Demand { mut disk, memory, worst_case, kind, excess } = demand;
-        let headroom = state.own.get(kind).min(state.outlook.measured.get(kind));
-        let is_refused_here = state.refusals[kind as usize].is_some();
+        let headroom = state.own.headroom.get(kind).min(state.outlook.measured.get(kind));
+        let is_refused_here = state.own.refusal(kind).is_some();
         if is_refused_here || headroom == 0 || basis == Basis::Measured && !self.fits(disk, headroom) {
             return Err(self.deny(state, kind, disk, headroom));
         }
@@ -299,13 +293,13 @@ impl Admission {
         let state = &mut *self.current(disk);
         let in_flight = state.disk_in_flight.saturating_add(state.outlook.admitted);
         let [own, measured, settled] =
-            [state.own, state.outlook.measured, state.outlook.settled].map(|it| it.get(kind));
+            [state.own.headroom, state.outlook.measured, state.outlook.settled].map(|it| it.get(kind));
         let available = own.min(settled).saturating_sub(in_flight);
         let fits_elsewhere = self.fits(disk, settled.saturating_sub(in_flight));
         if !self.fits(disk, own) && fits_elsewhere && state.outlook.is_own_disk_small && self.begin_yield(state) {
             return Err(Denial::Wait);
         }
-        let is_refused_here = state.refusals[kind as usize].is_some();
+        let is_refused_here = state.own.refusal(kind).is_some();
         // Writes that lead to free space are not refused for the sake of others in flight.
         let may_wait = disk <= self.granule || kind != WriteKind::Add;
         if !is_refused_here && self.fits(disk, available) {
@@ -387,20 +381,12 @@ impl Admission {
     #[cold]
     fn measure(&self, state: &mut State, now: Duration) {
         let engine = &self.engine;
-        let refusal = |kind| match engine.disk_space().check_disk_space(kind) {
-            Err(fault) if fault.is_transient() => Some(fault.to_string()),
-            // Admit the write if the check itself fails; the write will still detect a full disk.
-            _ => None,
-        };
         state.members.add_sample(Sample {
             at: now,
             executed: self.executed(),
             written: engine.store().written_bytes(),
         });
-        state.own = engine.disk_space().headroom();
-        let is_full = refusal(WriteKind::Add).is_some();
-        state.refusals = WriteKind::ALL.map(|kind| is_full.then(|| refusal(kind)).flatten());
-        state.can_reclaim = engine.disk_space().can_reclaim();
+        state.own = engine.disk_space().measure();
         state.stale_at = now + MEASUREMENT_LIFETIME;
         state.released_since_own = 0;
         for (bytes, until) in [&mut state.refused, &mut state.exceeded] {
@@ -415,7 +401,7 @@ impl Admission {
     fn combine(&self, state: &mut State) {
         let capacity = state.report.map_or(u64::MAX, |report| report.capacity);
         let margin = CAPACITY_MARGIN * self.engine.disk_space().disk_space_reserve();
-        state.outlook = state.members.outlook(state.own, capacity, margin, self.now());
+        state.outlook = state.members.outlook(state.own.headroom, capacity, margin, self.now());
         state.smallest_memory = state.members.smallest_memory(own_memory(&self.engine));
         self.publish_demand(state);
     }
@@ -465,7 +451,7 @@ impl Admission {
 
     /// Measures the disk for the next report. `capacity` returns [`Resources::capacity`], and may take long.
     pub fn prepare_report(&self, capacity: impl FnOnce() -> u64) {
-        let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
+        let (executed, headroom) = (self.executed(), self.engine.disk_space().measure().headroom);
         let report = Resources {
             memory: own_memory(&self.engine),
             headroom,
@@ -487,8 +473,8 @@ impl Admission {
         }
         // Measure again. Subtracting what was written since would count a write twice if it had already allocated its
         // space then, and the peers would refuse even deletes.
-        let (executed, headroom) = (self.executed(), self.engine.disk_space().headroom());
-        let can_reclaim = self.engine.disk_space().can_reclaim();
+        let executed = self.executed();
+        let Measurement { headroom, can_reclaim, .. } = self.engine.disk_space().measure();
         let state = self.state.lock();
         let (admitted, refused) = (state.disk_in_flight, state.refused.0);
         Some(Resources { headroom, executed, admitted, refused, can_reclaim, ..state.report? })
@@ -509,13 +495,14 @@ impl Admission {
 
 impl State {
     fn check_own_disk(&self, kind: WriteKind) -> Result<(), Refusal> {
-        self.refusals[kind as usize].as_ref().map_or(Ok(()), |why| Err(Refusal::DiskFull(why.clone())))
+        self.own.refusal(kind).map_or(Ok(()), |fault| Err(Refusal::DiskFull(fault.to_string())))
     }
 
     /// Returns whether a write that lacks `disk` bytes should wait for a compaction. One that adds data never does.
     fn is_reclaiming(&self, kind: WriteKind, disk: u64) -> bool {
         kind != WriteKind::Add
-            && (self.can_reclaim && self.own.get(kind) < disk || self.members.is_any_reclaiming(kind, disk))
+            && (self.own.can_reclaim && self.own.headroom.get(kind) < disk
+                || self.members.is_any_reclaiming(kind, disk))
     }
 
     /// Returns the bytes that the peers' writes in flight leave for a kind of write, and this replica's share of them.
@@ -528,7 +515,7 @@ impl State {
     /// Returns the cluster's headroom once its members have executed all that this replica has.
     #[inline]
     fn settled(&self, kind: WriteKind) -> u64 {
-        self.own.get(kind).min(self.outlook.settled.get(kind))
+        self.own.headroom.get(kind).min(self.outlook.settled.get(kind))
     }
 }
 

@@ -7,9 +7,10 @@ use skink_engine::command::{Command, CommandError, Context, Demand, Put, PutMode
 use skink_engine::engine::{Engine, EngineOptions, Headroom};
 use skink_engine::env::Open;
 use skink_engine::env::memory::MemoryBudget;
-use skink_engine::env::sim::{SimClock, environment};
+use skink_engine::env::sim::{Faults, SimClock, environment};
 use skink_engine::position::Instance;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const MIB: u64 = 1 << 20;
 
@@ -104,6 +105,35 @@ fn writes_that_free_space_wait_while_a_member_reclaims_some() {
     assert_eq!(verdicts(false), [false; 4]);
 }
 
+/// A compaction takes space and returns it at any moment, also while admission measures the disk.
+#[test]
+fn pop_is_never_refused_while_the_free_space_changes() {
+    let (environment, disk, clock) = environment(1, 16 << 20);
+    let options = EngineOptions { segments: 2, log_file_len: 1 << 20, max_value_len: 1000, ..Default::default() };
+    let (engine, _) = Engine::open(environment, "/data".as_ref(), options).unwrap();
+    let admission = Admission::new(Arc::new(engine));
+    let set_capacity = |capacity| disk.set_faults(Faults { capacity, ..Faults::default() });
+    set_capacity(100 * MIB);
+    let used = 100 * MIB - admission.engine.disk_space().free_bytes().unwrap();
+    let must_stop = AtomicBool::new(false);
+    let refusal = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !must_stop.load(Ordering::Relaxed) {
+                [MIB, 50 * MIB].into_iter().for_each(|free| set_capacity(used + free));
+            }
+        });
+        let pop = Demand { disk: 1000, kind: WriteKind::Consume, ..Demand::default() };
+        let mut denials = (0..5000).filter_map(|_| {
+            clock.advance(1000);
+            admission.reserve(pop, Basis::Estimated, Vec::new()).err()
+        });
+        let refusal = denials.find(|denial| *denial != Denial::Wait);
+        must_stop.store(true, Ordering::Relaxed);
+        refusal
+    });
+    assert_eq!(refusal, None);
+}
+
 #[test]
 fn write_whose_key_has_grown_fails_only_if_space_is_short() {
     let append = Command::from(StringCommand::Append { key: "k".into(), bytes: "x".into() });
@@ -165,7 +195,7 @@ fn report_does_not_count_a_write_twice() {
     disk.remove_file(allocated).unwrap();
     let context = Context { revision: Instance::ZERO.next().revision(0), now_ms: 0, max_value_len: 2 << 20 };
     engine.store().execute(&Put::new(PutMode::Upsert, "k", vec![0; 2 << 20]).into(), context).unwrap();
-    assert_eq!(admission.take_report().unwrap().headroom, engine.disk_space().headroom());
+    assert_eq!(admission.take_report().unwrap().headroom, engine.disk_space().measure().headroom);
 }
 
 #[test]

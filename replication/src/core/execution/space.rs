@@ -22,7 +22,7 @@ pub(super) struct SpaceCredit {
 
 impl SpaceCredit {
     pub(super) fn new(cx: &Context) -> SpaceCredit {
-        let headroom = cx.engine.disk_space().headroom().get(WriteKind::Remove);
+        let headroom = cx.engine.disk_space().measure().headroom.get(WriteKind::Remove);
         SpaceCredit { bytes: 0, until: 0, is_ample: is_ample(cx, headroom) }
     }
 

@@ -80,6 +80,23 @@ impl Items {
     }
 }
 
+/// Restarts the leader, and writes there while it recovers. Returns whether it has received a hand-off.
+fn write_during_a_recovery(cluster: &mut Cluster, items: &mut Items) -> bool {
+    // The leader may still be the donor of both peers, which would restart without it.
+    REPLICAS.into_iter().for_each(|replica| cluster.wait_for_info(replica, "ready", |ready| ready == "1"));
+    let late = cluster.leader();
+    items.overwrite(cluster, late);
+    cluster.kill9(late);
+    let missed = items.overwrite(cluster, cluster.leader_of(&others(late)));
+    let old_log_len = cluster.server(late).log().len();
+    cluster.restart(late);
+    items.overwrite(cluster, late);
+    items.check(cluster, late, &missed);
+    let log = || cluster.server(late).log().split_off(old_log_len);
+    wait_until("the end of the recovery", || is_ready(cluster, late), log);
+    log().contains("hand-off complete")
+}
+
 /// Each replica has `SKINK_MEMORY_MB` MiB, by default 128.
 #[test]
 #[ignore = "needs root and a memory cgroup"]
@@ -103,16 +120,9 @@ fn collections_of_four_times_the_memory_survive_kills_a_handoff_and_a_repair() {
     cluster.restart_all();
     items.check(&cluster, cluster.follower(), &written);
 
-    // The replica writes to its own trees while the hand-off delivers them.
-    let late = cluster.leader();
-    items.overwrite(&cluster, late);
-    cluster.kill9(late);
-    let missed = items.overwrite(&cluster, cluster.leader_of(&others(late)));
-    cluster.restart(late);
-    items.overwrite(&cluster, late);
-    items.check(&cluster, late, &missed);
-    let log = || cluster.server(late).log();
-    wait_until("the end of the hand-off", || log().contains("hand-off complete") && is_ready(&cluster, late), log);
+    // The replica writes to its own trees while the hand-off delivers them. It replays instead if no donor answers in
+    // time, which happens on a busy machine.
+    assert!((0..5).any(|_| write_during_a_recovery(&mut cluster, &mut items)), "no recovery has used a hand-off");
 
     // Writes find the corruption while other nodes of their trees are dirty.
     let damaged = cluster.follower();

@@ -96,10 +96,10 @@ def measure
 end
 
 $stdout.sync = true
-Thread.abort_on_exception = true
 Sidekiq.configure_server do |config|
   sentinels = ENV.fetch("SENTINELS").split(",").map { |address| node(address) }
   config.logger.level = Logger::FATAL
   config.redis = { url: "redis://skink", sentinels: sentinels, role: :master }
-  config.on(:startup) { Thread.new { measure } }
+  # Only the load's own errors end the process. Sidekiq's scheduler thread dies if it starts during an outage.
+  config.on(:startup) { Thread.new { measure }.abort_on_exception = true }
 end

@@ -2,8 +2,8 @@
 //!
 //! A listed key takes about 32 bytes of memory, however long it is: verdicts are kept by hash, and names wait in a
 //! temporary file. The list has one line for each key, with four fields that are separated by tabs: `lost` or
-//! `doubtful`; the database, `script` or `delivery`; the name, quoted and escaped as for `redis-cli`; and the reason.
-//! Lines that start with `#` are comments.
+//! `doubtful`; the database, `script`, `library` or `delivery`; the name, quoted and escaped as for `redis-cli`; and
+//! the reason. Lines that start with `#` are comments.
 
 use crate::directory::manifest::Shape;
 use crate::env::{Disk, DiskFile, Environment, Open};

@@ -45,7 +45,7 @@ fn is_valid(name: &str) -> bool {
 /// Fails if the list is unreadable or malformed.
 pub fn shard_names(environment: &Environment, root: &Path) -> Result<Option<Vec<String>>, Fault> {
     let path = root.join(SHARDS);
-    // Whoever opens `root` next reports a folder that is missing or unreadable.
+    // A missing or unreadable folder is reported later, when the caller opens `root`.
     if !environment.disk.list(root).is_ok_and(|names| names.iter().any(|name| name == SHARDS)) {
         return Ok(None);
     }

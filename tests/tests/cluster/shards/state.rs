@@ -1,4 +1,4 @@
-//! A shard's slots as durable, agreed state: founding, the checks at startup, and restores.
+//! A shard's slots as durable, agreed state: their first assignment, the checks at startup, and restores.
 
 use crate::SMALL;
 use skink_tests::cluster::{Addresses, wait_until};
@@ -200,8 +200,8 @@ fn lost_slots_get_an_owner_only_on_command() {
 }
 
 #[test]
-fn founders_that_disagree_do_not_form_a_cluster() {
-    let _watchdog = Watchdog::minutes(5, "founders_that_disagree_do_not_form_a_cluster");
+fn new_replicas_that_disagree_do_not_form_a_cluster() {
+    let _watchdog = Watchdog::minutes(5, "new_replicas_that_disagree_do_not_form_a_cluster");
     let (site, addresses) = (Site::new(), Addresses::free());
     let members = format!("--cluster 1={},2={}", addresses.peer(1), addresses.peer(2));
     let replicas = [(1, "--shard low --shard-map @map"), (2, "")].map(|(replica, options)| {

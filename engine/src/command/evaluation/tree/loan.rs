@@ -1,4 +1,4 @@
-//! A loan: a resident tree in the hands of one command.
+//! A loan: a resident tree that one command has borrowed.
 //!
 //! A dirty tree holds the changes of earlier commands, so a command that fails cannot just drop it. Commands therefore
 //! reach it only through a [`Loan`]. Their changes count only once the store [commits](Loan::commit) the loan, after
@@ -12,7 +12,7 @@ use crate::key::Key;
 use crate::position::Revision;
 use std::cell::{OnceCell, RefCell, RefMut};
 
-/// What a command has done with a lent tree.
+/// What a command has done with the borrowed tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoanState {
     /// Nothing.
@@ -36,7 +36,7 @@ pub struct Loan<'t> {
 }
 
 impl<'t> Loan<'t> {
-    /// Lends the tree of a key.
+    /// Borrows the tree of a key.
     #[inline]
     pub(crate) fn new(key: Key<'t>, cell: &'t RefCell<Box<Tree>>) -> Loan<'t> {
         let mut tree = cell.borrow_mut();
@@ -99,7 +99,7 @@ impl<'t> Loan<'t> {
         }
     }
 
-    /// Returns whether the outcome of the command can take effect while the tree stays with its lender.
+    /// Returns whether the outcome of the command can take effect while the tree stays resident.
     #[inline]
     pub(crate) fn can_commit(&self, outcome: &Outcome) -> bool {
         let mut on_head = outcome.effects.iter().filter(|it| it.key().is_some_and(|key| key.as_key() == self.key));

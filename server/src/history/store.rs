@@ -29,6 +29,9 @@ const MIN_FREE_BYTES: u64 = 2 * MAX_BYTES;
 const SEGMENT_BYTES: usize = 64 << 10;
 /// sled's page cache, in bytes. Only saves use it.
 const CACHE_BYTES: u64 = 256 << 10;
+/// Changes after which a save waits for sled's writes. sled reuses the space of a replaced page only once the new page is
+/// on disk. Without the wait, a large save on a slow disk makes the file twice as large.
+const CHANGES_PER_FLUSH: usize = 64;
 /// If this many processes in a row died while opening a database, it may be what kills them.
 const MAX_OPEN_ATTEMPTS: u64 = 5;
 
@@ -107,14 +110,21 @@ impl Database {
     /// Makes the database hold exactly `events`, durably.
     fn update(&mut self, events: &Numbered) -> Result<(), Error> {
         let Some(sled) = &self.sled else { return Ok(()) };
+        let added = events.keys().filter(|number| !self.numbers.contains(number));
+        let removed = self.numbers.iter().filter(|number| !events.contains_key(number));
+        let changed: Vec<&u64> = added.chain(removed).collect();
         guarded(|| {
-            for (number, event) in events.iter().filter(|(number, _)| !self.numbers.contains(number)) {
-                sled.insert(number.to_be_bytes(), postcard::to_stdvec(&**event).map_err(io::Error::other)?)?;
+            for numbers in changed.chunks(CHANGES_PER_FLUSH) {
+                for number in numbers {
+                    let key = number.to_be_bytes();
+                    match events.get(number) {
+                        Some(event) => sled.insert(key, postcard::to_stdvec(&**event).map_err(io::Error::other)?)?,
+                        None => sled.remove(key)?,
+                    };
+                }
+                sled.flush()?;
             }
-            for number in self.numbers.iter().filter(|number| !events.contains_key(number)) {
-                sled.remove(number.to_be_bytes())?;
-            }
-            Ok(sled.flush()?)
+            Ok(())
         })?;
         self.numbers = events.keys().copied().collect();
         // sled flushes with `sync_file_range`, which leaves out the file's length and the drive's cache.
@@ -286,19 +296,29 @@ mod tests {
     #[test]
     #[cfg_attr(feature = "quick-test", ignore = "slow unless optimized")]
     fn largest_history_fits_and_an_oversized_database_is_rewritten() {
-        use Kind::{
-            Alarm, Backup, BackupFinished, Checkpoint, Command, Election, Membership, Recovery, Redelivery, Server,
-        };
         let (data, mut events) = (tempfile::tempdir().unwrap(), Events::default());
-        let kinds =
-            [Server, Recovery, Election, Membership, Checkpoint, Backup, BackupFinished, Alarm, Command, Redelivery];
+        // The kinds that occur without a user.
+        let kinds = [
+            Kind::Server,
+            Kind::Recovery,
+            Kind::Election,
+            Kind::Membership,
+            Kind::Checkpoint,
+            Kind::Backup,
+            Kind::Alarm,
+            Kind::Command,
+            Kind::BackupFinished,
+            Kind::Redelivery,
+            Kind::Shard,
+            Kind::PeerBackup,
+        ];
         let long = "x".repeat(MAX_DETAIL_LEN);
         for kind in kinds.repeat(MAX_EVENTS_PER_SERIES + 1) {
             events.push(Event::new(kind, &long));
         }
         for number in 0..=MAX_USER_EVENTS {
             let user = format!("{}{long}", number % 50);
-            events.push(Event::new(Command, &long).by(Actor::new(&user, "2001:db8::1".parse().ok())));
+            events.push(Event::new(Kind::Command, &long).by(Actor::new(&user, "2001:db8::1".parse().ok())));
         }
         let folder = data.path().join("history");
         let mut store = saved(&folder, &events);
@@ -306,7 +326,7 @@ mod tests {
         assert!(bytes < MAX_BYTES / 2, "{bytes} bytes");
 
         fs::File::options().write(true).open(folder.join("1/db")).unwrap().set_len(MAX_BYTES + 1).unwrap();
-        events.push(Event::new(Server, "last"));
+        events.push(Event::new(Kind::Server, "last"));
         store.save(&events.newest_of_each_series(usize::MAX)).unwrap();
         let names: Vec<_> = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["2"]);

@@ -21,10 +21,15 @@ fn restart_cold(cluster: &mut Cluster, groups: &[Cgroup]) {
         cluster.server_mut(replica).stop();
     }
     cluster.restart_all();
-    // A follower takes over from a leader that has not been up to date since its election.
     REPLICAS.into_iter().for_each(|replica| assert_eq!(cluster.wire(replica).insist_on("SET other v"), "+OK\\r\\n"));
     for (replica, group) in REPLICAS.into_iter().zip(groups) {
-        cluster.wait_for_info(replica, "replica_state", |state| state == "serving");
+        // A follower takes over from a lagging leader unless it has heard that the leader was up to date after its
+        // election. That report comes later than the leader's first replies.
+        let status = || cluster.show(replica, "REPLICAS");
+        let is_settled = |rows: &[Vec<String>]| {
+            rows.iter().any(|row| row[1] == "leader") && rows.iter().all(|row| row[2] == "serving")
+        };
+        wait_until("reports that all replicas serve", || is_settled(&status()), || format!("{:?}", status()));
         for entry in std::fs::read_dir(cluster.server(replica).data().join("segments")).unwrap() {
             fadvise(std::fs::File::open(entry.unwrap().path()).unwrap(), 0, None, Advice::DontNeed).unwrap();
         }
@@ -33,7 +38,7 @@ fn restart_cold(cluster: &mut Cluster, groups: &[Cgroup]) {
 }
 
 #[test]
-#[ignore = "needs root to slow down disk reads with a cgroup"]
+#[ignore = "runs alone, and needs root to slow down disk reads with a cgroup"]
 fn reads_that_wait_for_the_disk_cause_no_election() {
     let _watchdog = Watchdog::minutes(5, "reads_that_wait_for_the_disk_cause_no_election");
     // The default temporary directory may be in memory.

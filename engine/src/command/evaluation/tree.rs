@@ -10,8 +10,9 @@
 //! A command [opens](Tree::open) a tree, changes it in memory, and [saves](OpenTree::save) it. It gets one of two kinds,
 //! and cannot tell which:
 //!
-//! - A **resident** tree is [lent](Loan) by the store, or by the key table of a transaction. Saving encodes nothing. The
-//!   lender commits the changes, which makes the tree *dirty*, or rolls them back. It writes a dirty tree back later.
+//! - A **resident** tree is [borrowed](Loan) from the store, or from the key table of a transaction. Saving encodes
+//!   nothing. The store or table commits the changes, which makes the tree *dirty*, or rolls them back. It writes a
+//!   dirty tree back later.
 //! - A **private** tree starts from current records, and is dropped if the command fails. Saving it turns each changed
 //!   node into one effect.
 //!
@@ -20,8 +21,8 @@
 //! - **T1.** Only commands with the owner in their footprint touch its nodes.
 //! - **T2.** Every change gives its revision to the head and to the path down to it. A link names the revision of its
 //!   node, so a node that is too old or too new is detected ([`Fault::Missing`]). Only heads expire.
-//! - **T3.** Node bytes and the work that is charged are a function of the commands, whatever is in memory. Replies
-//!   never depend on tree ids.
+//! - **T3.** Node bytes and the work that is charged depend only on the commands, not on which nodes are cached.
+//!   Replies never depend on tree ids.
 //! - **T4.** At most one head names a tree, and a tree that has lost its head never regains one. The anchor exists as
 //!   long as the tree has nodes.
 

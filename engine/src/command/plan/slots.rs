@@ -1,4 +1,4 @@
-//! Whether a shard serves a command (C2). Whoever evaluates a plan on a shard's state checks this first.
+//! Checks that a shard owns the hash slots of a command (C2). Every evaluation of a plan on a shard starts with this.
 
 use super::Plan;
 use crate::command::action::Action;
@@ -20,7 +20,7 @@ impl Ownership {
     pub fn check(&self, plan: &Plan) -> Result<(), CommandError> {
         let command = plan.command();
         match &command.action {
-            // These check slots in their own way, or touch only what no client sees.
+            // These commands check their slots themselves, or access only internal records.
             Action::Migrate(_) | Action::Delivery(DeliveryCommand::Return { .. }) => return Ok(()),
             Action::Keyspace(KeyspaceCommand::Reap { .. }) => return Ok(()),
             action if action.is_on_settings() || !self.is_shard() => return Ok(()),

@@ -87,7 +87,7 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        // This closes its stdin, which ends it.
+        // This closes the server's stdin, which makes it exit.
         self.child.wait().unwrap();
     }
 }
@@ -141,7 +141,7 @@ fn every_restore_drops_the_slots_that_have_moved_since() {
         high.kill9();
         let restored = site.shard("low", &number.to_string());
         let mut wire = restored.wire();
-        // These are held until the other shard has answered.
+        // These requests wait until the other shard has answered.
         wire.exchange("GET c; GET b", "");
         assert!(restored.wire().say("INFO cluster").contains("shard_state:restored"), "{source}");
         high.restart();

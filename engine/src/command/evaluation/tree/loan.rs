@@ -15,12 +15,13 @@ use std::cell::{OnceCell, RefCell, RefMut};
 /// What a command has done with the borrowed tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoanState {
-    /// Nothing.
+    /// The command has not changed the tree.
     Unchanged,
-    /// It has saved changes, which can be committed. If the tree has grown, its [shortfall](Loan::for_each_shortfall)
-    /// must be held first.
+    /// The command has saved changes, which can be committed. If the tree has grown, the caller must first reserve the
+    /// [additional disk space](Loan::for_each_shortfall).
     Changed { has_grown: bool },
-    /// It has left changes unsaved, or has changed what the segments must show at once (W1).
+    /// The loan cannot be committed. The command has left changes unsaved, or has changed the key's expiry, which must
+    /// be written to the segments immediately (W1).
     Unfit,
 }
 
@@ -86,7 +87,7 @@ impl<'t> Loan<'t> {
         self.tree.try_borrow().is_ok_and(|tree| matches!(tree.edit, Edit::Saved { .. }))
     }
 
-    /// Returns what the command has done. It must have ended.
+    /// Returns the state of the loan. Call this only after the command has finished.
     #[inline]
     pub(crate) fn state(&self) -> LoanState {
         let tree = self.tree.borrow();
@@ -118,16 +119,16 @@ impl<'t> Loan<'t> {
         (is_same && self.state() == LoanState::Unchanged).then_some(*expires_at_ms)
     }
 
-    /// Makes the tree follow [such an effect](Loan::expiry_set_by), which has been applied. Returns the bytes of disk
-    /// space that the head no longer needs.
+    /// Updates the tree after [a change of its expiry](Loan::expiry_set_by) has been applied to the segments. Returns
+    /// the bytes of disk space that the head no longer needs.
     pub(crate) fn commit_expiry(&self, revision: Revision, expires_at_ms: u64) -> u64 {
         let mut tree = self.tree.borrow_mut();
         (tree.revision, tree.summary.expires_at_ms) = (Some(revision), expires_at_ms);
         std::mem::take(&mut tree.head_held)
     }
 
-    /// Visits each changed record that needs more disk space than is held for it: its key, the bytes of its value, and
-    /// the bytes that are lacking.
+    /// Visits each changed record that needs more disk space than is reserved for it. `visit` gets the record's key,
+    /// the length of its value, and the number of additional bytes to reserve.
     pub(crate) fn for_each_shortfall(&self, mut visit: impl FnMut(Key<'_>, usize, u64)) {
         let tree = self.tree.borrow();
         tree.nodes.for_each_shortfall(|node, value_len, len| visit(node.key(), value_len, len));
@@ -136,7 +137,7 @@ impl<'t> Loan<'t> {
         }
     }
 
-    /// Makes the [changes](LoanState::Changed) final. Their shortfall must now be held.
+    /// Makes the [changes](LoanState::Changed) final. The caller must have reserved disk space for them.
     #[inline]
     pub(crate) fn commit(&self, revision: Revision) {
         let tree = &mut **self.tree.borrow_mut();

@@ -55,6 +55,15 @@ impl ValueType {
         self.shown() != ValueType::String && !ValueType::COLLECTIONS.contains(&self)
     }
 
+    /// Returns the error for a statement that has got no elements of `subject`, which names a key of this type.
+    pub fn error_without_elements(self, subject: &str) -> String {
+        let TypeInfo { advice, permission, .. } = self.info();
+        match self.is_opaque() {
+            true => format!("WRONGTYPE no statement can read {subject}; use {advice}"),
+            false => format!("NOPERM reading {subject} needs permission to run '{permission}'"),
+        }
+    }
+
     /// Like [`ValueType::from_name`], but only for collections.
     pub fn collection_named(name: &str) -> Option<ValueType> {
         ValueType::COLLECTIONS.into_iter().find(|value_type| value_type.name() == name)

@@ -100,8 +100,7 @@ impl Shape {
             }
             (Shape::Statement, Reply::Collection { elements: Some(elements), .. }) => plain(*elements),
             (Shape::Statement, Reply::Collection { entry, elements: None }) => {
-                let (name, command) = (entry.value_type.name(), entry.value_type.info().permission);
-                Frame::error(format!("NOPERM reading a {name} needs permission to run '{command}'"))
+                Frame::error(entry.value_type.error_without_elements(&format!("a {}", entry.value_type.name())))
             }
             (Shape::Statement | Shape::Rows | Shape::RowsOf(_), Reply::Failed(error)) => {
                 Frame::error(format!("{} {}", error.code(), statement_error(&error)))

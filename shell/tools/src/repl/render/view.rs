@@ -226,8 +226,7 @@ impl Record<'_> {
         let (key, value_type, amount) = (Literal(self.key), collection.value_type, amount(&collection));
         let (name, info) = (value_type.name(), value_type.info());
         let Some(elements) = collection.elements else {
-            let command = info.permission;
-            return vec![View::Error(format!("NOPERM reading the {name} {key} needs permission to run '{command}'"))];
+            return vec![View::Error(value_type.error_without_elements(&format!("the {name} {key}")))];
         };
         let mut columns = Vec::from_iter(names_key.then_some("key"));
         columns.extend((info.element == ElementShape::Value).then_some("index"));

@@ -139,44 +139,44 @@ impl NextImage {
 
     /// Writes the image and swaps it in: the second half of [`refresh_at`].
     pub(crate) fn put_in_place(self, segment: &Segment) -> Result<bool, Fault> {
-        let NextImage { place, file, cut: SegmentCut { generation, length: covered, pointer_sum, totals, .. }, image } =
-            self;
+        let NextImage { place, file, cut: SegmentCut { generation, length, pointer_sum, totals, .. }, image } = self;
         // `new` is a second index over the same file. It catches up with the old one, and then takes over the file.
         let mut new = Installed::empty(&place, segment.id(), generation);
         new.file = RecordFile::Followed(file);
         (new.totals, new.pointer_sum) = (totals, pointer_sum);
-        new.use_image(image, covered, 0)?;
-        let (mut indexed, mut rounds) = (covered, 0);
+        new.use_image(image, length, 0)?;
+        let (mut indexed, mut rounds) = (length, 0);
         loop {
             let Some(mut guard) = segment.lock_installed() else { return Ok(false) };
             let old = guard.installed_mut();
             if old.generation != generation {
                 return Ok(false);
             }
-            // Records indexed without the lock must not be overwritten concurrently.
+            // This lets `new` read all records so far, and keeps writers from overwriting them in place.
             old.show();
-            let tail = old.length();
-            if tail - indexed <= swap_tail(rounds) {
-                new.index_records(indexed, tail)?;
+            let end = old.length();
+            if end - indexed <= swap_tail(rounds) {
+                new.index_records(indexed, end)?;
                 if new.totals != old.totals {
                     let what = format!("S3: records add up to {}, but the totals are {}", new.totals, old.totals);
-                    return Err(old.damaged(tail, &what));
+                    return Err(old.damaged(end, &what));
                 }
                 if new.pointer_sum != old.pointer_sum {
-                    return Err(old.damaged(tail, super::rebuild::OUTDATED));
+                    return Err(old.damaged(end, super::rebuild::OUTDATED));
                 }
                 // The new index takes over the file, and the state that describes the file and not the index.
                 new.file = std::mem::take(&mut old.file);
                 (new.tombstone_horizon, new.zone_map) = (old.tombstone_horizon, std::mem::take(&mut old.zone_map));
                 std::mem::swap(&mut new.expiry_map, &mut old.expiry_map);
+                // No pinned cut needs the old index, which is freed without the lock.
                 let old = guard.replace(new, false);
                 drop(guard);
                 drop(old);
                 return Ok(true);
             }
             drop(guard);
-            new.index_records(indexed, tail)?;
-            (indexed, rounds) = (tail, rounds + 1);
+            new.index_records(indexed, end)?;
+            (indexed, rounds) = (end, rounds + 1);
         }
     }
 }

@@ -11,12 +11,16 @@
 //! The reads of one cycle share a confirmation round, and rounds overlap. If the quorum is two, a follower's request
 //! needs no round: it names the follower's promise after the read arrived, which is all that a confirmation says.
 //!
+//! At thousands of rounds a second, their messages are most of a follower's work. A round then goes only to the quickest
+//! followers that complete a quorum. If they hesitate, a later round goes to all, at the next tick at the latest.
+//!
 //! `rules.hold(..)` is always true in a server. Only tests switch a rule off, to show that it is necessary.
 
 use super::configuration::{Ballot, ReplicaId};
 use super::rules::{Rule, Rules};
 use serde::{Deserialize, Serialize};
 use skink_engine::position::Instance;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Identifies a batch of reads. Unique within the lifetime of a replica's process.
@@ -39,6 +43,10 @@ impl ReadId {
 const MAX_WAITING: usize = 1024;
 /// Unconfirmed rounds at which new reads wait for a confirmation or a timeout, and then share the next round.
 const MAX_ROUNDS: u64 = 64;
+/// Rounds in one tick, from which those of the next tick go only to the quickest followers.
+const FREQUENT_ROUNDS: u64 = 16;
+/// The most rounds that may wait for those followers alone.
+const MAX_NARROW_ROUNDS: u64 = 3;
 
 /// A read waiting at the leader.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,8 +67,12 @@ struct Leadership {
     start: Instance,
     /// The last round started.
     round: u64,
-    /// The last round that each follower confirmed.
-    confirmed: BTreeMap<ReplicaId, u64>,
+    /// The last round that had started at the last tick.
+    round_at_tick: u64,
+    /// Whether the rounds before that tick were frequent.
+    is_frequent: bool,
+    /// The last round that each follower confirmed. The highest comes first, and of equal ones the earliest.
+    confirmed: Vec<(ReplicaId, u64)>,
     waiting: Vec<Waiting>,
     /// Ticks since the last round began.
     age: u64,
@@ -119,7 +131,9 @@ impl Reads {
             ballot,
             start: accepted,
             round: 0,
-            confirmed: BTreeMap::new(),
+            round_at_tick: 0,
+            is_frequent: false,
+            confirmed: Vec::new(),
             waiting: Vec::new(),
             age: 0,
         });
@@ -160,20 +174,18 @@ impl Reads {
         let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.ballot == ballot) else {
             return;
         };
-        let last = leadership.confirmed.entry(peer).or_default();
-        *last = round.min(leadership.round).max(*last);
+        let round = round.min(leadership.round);
+        match leadership.confirmed.iter_mut().find(|(follower, _)| *follower == peer) {
+            Some((_, last)) => *last = round.max(*last),
+            None => leadership.confirmed.push((peer, round)),
+        }
+        leadership.confirmed.sort_by_key(|(_, round)| Reverse(*round));
     }
 
     /// Returns the reads that a quorum has confirmed, and the next round to start, if any.
     pub(super) fn ready(&mut self, majority: usize) -> (Vec<Waiting>, Option<(Ballot, u64)>) {
         let Some(leadership) = self.leadership.as_mut() else { return (Vec::new(), None) };
-        let mut rounds: Vec<u64> = leadership.confirmed.values().copied().collect();
-        rounds.sort_unstable_by(|a, b| b.cmp(a));
-        // The leader counts itself towards the quorum.
-        let confirmed = match majority.checked_sub(2) {
-            Some(others) => rounds.get(others).copied().unwrap_or(0),
-            None => u64::MAX,
-        };
+        let confirmed = leadership.confirmed_by(majority);
         let ready = leadership.waiting.extract_if(.., |it| it.round.is_none_or(|round| round <= confirmed)).collect();
         // A round starts if the newest read needs one that has not begun, unless too many are unconfirmed.
         let is_next = leadership.waiting.last().is_some_and(|last| last.round > Some(leadership.round))
@@ -181,16 +193,36 @@ impl Reads {
         (ready, is_next.then(|| leadership.begin()))
     }
 
-    /// Advances one tick on the leader. Returns a new round to start if the last one has timed out.
+    /// Returns whether the round that [`Reads::ready`] has just started goes to `peer`.
+    pub(super) fn asks(&self, peer: ReplicaId, majority: usize) -> bool {
+        self.leadership.as_ref().is_none_or(|leadership| {
+            !leadership.is_frequent
+                || leadership.round.saturating_sub(leadership.confirmed_by(majority)) > MAX_NARROW_ROUNDS
+                || leadership.confirmed.iter().take(majority - 1).any(|(follower, _)| *follower == peer)
+        })
+    }
+
+    /// Advances one tick on the leader. Returns a new round for all followers if reads wait for one that has timed out,
+    /// or that may not have gone to all.
     pub(super) fn tick_leader(&mut self, retry_ticks: u64) -> Option<(Ballot, u64)> {
         let leadership = self.leadership.as_mut()?;
         leadership.age += 1;
-        let is_late = leadership.age >= retry_ticks && !leadership.waiting.is_empty();
+        let is_late = (leadership.age >= retry_ticks || leadership.is_frequent) && !leadership.waiting.is_empty();
+        leadership.is_frequent = leadership.round - leadership.round_at_tick >= FREQUENT_ROUNDS;
+        leadership.round_at_tick = leadership.round;
         is_late.then(|| leadership.begin())
     }
 }
 
 impl Leadership {
+    /// Returns the last round that a quorum has confirmed. The leader counts itself.
+    fn confirmed_by(&self, majority: usize) -> u64 {
+        match majority.checked_sub(2) {
+            Some(others) => self.confirmed.get(others).map_or(0, |(_, round)| *round),
+            None => u64::MAX,
+        }
+    }
+
     fn begin(&mut self) -> (Ballot, u64) {
         self.round += 1;
         self.age = 0;
@@ -255,6 +287,29 @@ mod tests {
         reads.confirmed(replica(2), ballot, 2);
         let (ready, next) = reads.ready(2);
         assert_eq!((ids(&ready), next), (vec![1, 6, 7, 8], Some((ballot, super::MAX_ROUNDS + 1))));
+    }
+
+    #[test]
+    fn frequent_rounds_go_to_the_quickest_follower_until_it_hesitates() {
+        let rules = Rules::default();
+        let (mut reads, ballot, _) = leader(rules);
+        let mut numbers = 2..;
+        let mut begin = |reads: &mut Reads| {
+            reads.arrived(None, ReadId::new(numbers.next().unwrap()), false, at(10), rules);
+            (reads.ready(2).1.unwrap().1, [2, 3].map(|peer| reads.asks(replica(peer), 2)))
+        };
+        for _ in 0..super::FREQUENT_ROUNDS {
+            let (round, asked) = begin(&mut reads);
+            assert_eq!(asked, [true, true]);
+            [3, 2].into_iter().for_each(|peer| reads.confirmed(replica(peer), ballot, round));
+        }
+        assert_eq!(reads.tick_leader(9), None);
+        let asked = [(); 4].map(|()| begin(&mut reads).1);
+        assert_eq!(asked, [[false, true], [false, true], [false, true], [true, true]]);
+        reads.confirmed(replica(2), ballot, u64::MAX);
+        assert_eq!(begin(&mut reads).1, [true, false]);
+        assert!(reads.tick_leader(9).is_some(), "that follower may have fallen silent");
+        assert_eq!(begin(&mut reads).1, [true, true], "rounds are rare again");
     }
 
     #[test]

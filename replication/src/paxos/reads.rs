@@ -35,7 +35,7 @@ impl Protocol {
     /// Queues a request if this replica leads. `from` is `None` for its own read. One that `is_confirmed` needs no
     /// round.
     fn read_requested(&mut self, from: Option<ReplicaId>, read: ReadId, is_confirmed: bool) {
-        // An entry decided by this leader's not-yet-durable vote cannot have been executed or acknowledged anywhere.
+        // No replica learns of this leader's decisions before they are durable here.
         let decided = self.configuration.instance(self.log.lock().deliverable());
         self.reads.arrived(from, read, is_confirmed, decided, self.options.rules);
     }
@@ -47,9 +47,11 @@ impl Protocol {
             && (ballot == self.role.promise || !rules.hold(Rule::CurrentBallot))
     }
 
-    fn begin_round(&mut self, (ballot, round): (Ballot, u64)) {
+    fn begin_round(&mut self, (ballot, round): (Ballot, u64), is_for_all: bool) {
         for peer in self.sessions.peers() {
-            self.send_ungated(peer, Message::ConfirmRequest { ballot, round });
+            if is_for_all || self.reads.asks(peer, self.configuration.majority()) {
+                self.send_ungated(peer, Message::ConfirmRequest { ballot, round });
+            }
         }
     }
 
@@ -66,7 +68,7 @@ impl Protocol {
             self.ask_for_index(read);
         }
         if let Some(round) = self.reads.tick_leader(retry) {
-            self.begin_round(round);
+            self.begin_round(round, true);
         }
     }
 
@@ -110,7 +112,7 @@ impl Protocol {
             }
         }
         if let Some(round) = next {
-            self.begin_round(round);
+            self.begin_round(round, false);
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Lets more batches overlap when the other replicas are far away.
+//! Lets more batches overlap when the other replicas are far away, or the disks are slow.
 //!
-//! A proxy has few slots for batches in flight, so that requests under load form large batches. On a slow network, a
-//! request would wait for a slot for much of a round trip while the replicas are idle. Additional batches are therefore
-//! spread evenly over the round trip. It is estimated by the lowest recent latency, so that a queue or a stall does not
-//! add batches.
+//! A proxy has few slots for batches in flight, so that requests under load form large batches. If a *round trip* to
+//! the replica is long, a request would wait for a slot for much of it while the replicas are idle. Additional batches are
+//! therefore spread evenly over the round trip. It is estimated by the lowest recent latency, so that a queue or a stall
+//! does not add batches.
 
 use std::time::{Duration, Instant};
 
 /// Maximum additional batches in flight. A request waits for about this fraction of a round trip at most.
 const MAX_BATCHES: u32 = 32;
 /// Minimum time between an additional batch and the previous batch. A shorter round trip allows none.
-const MIN_INTERVAL: Duration = Duration::from_millis(2);
+const MIN_INTERVAL: Duration = Duration::from_micros(400);
 /// Age at which the lowest latency is replaced, because the leader or the network may have changed.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
@@ -75,12 +75,12 @@ mod tests {
 
     #[test]
     fn request_waits_for_a_fraction_of_a_round_trip() {
-        assert_eq!([10, 40, 160].map(|round_trip| simulate(round_trip, round_trip).0), [20, 5, 3]);
+        assert_eq!([10, 40, 160].map(|round_trip| simulate(round_trip, round_trip).0), [4, 3, 3]);
     }
 
     #[test]
     fn queueing_adds_no_batches() {
-        assert_eq!(simulate(1, 40), (99, SLOTS));
+        assert_eq!(simulate(0, 40), (99, SLOTS));
         assert_eq!(simulate(160, 900).1, SLOTS + MAX_BATCHES as usize);
     }
 

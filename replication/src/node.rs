@@ -1,7 +1,7 @@
 //! A replica as a deterministic state machine: events in, [`Output`]s out.
 //!
 //! A node routes each event to the component that owns the affected state, and runs the [cycle](Step). It does its own
-//! disk I/O, and reads only the injected clock. It has no sockets and starts no threads, although a runtime may lend it
+//! disk I/O, apart from the WAL's writes, and reads only the injected clock. It has no sockets and starts no threads, although a runtime may lend it
 //! some. The server and the simulator are such runtimes.
 //!
 //! Each component uses only those listed above it:
@@ -35,6 +35,7 @@ mod scripts;
 #[cfg(test)]
 pub(crate) mod tests;
 mod upgrade;
+mod wal_writes;
 
 pub use crate::cluster::metadata::fast_forward::FastForward;
 pub use crate::cluster::metadata::{Fingerprints, LogHistory, LogSummary, OrderingMetadata};
@@ -117,6 +118,10 @@ pub struct Node {
     scripts: Scripts,
     donor: Donor,
     throttle: RecoveryThrottle,
+    /// Whether a WAL write has completed since this cycle began.
+    has_written: bool,
+    /// See [`Node::seal_wal`].
+    is_sealing: bool,
 }
 impl Node {
     /// Starts a node. Nothing is executed or sent before the first cycle.
@@ -182,6 +187,8 @@ impl Node {
             scripts: Scripts::default(),
             donor: Donor::default(),
             throttle: RecoveryThrottle::default(),
+            has_written: false,
+            is_sealing: false,
         })
     }
 
@@ -228,8 +235,9 @@ impl Node {
         if self.core.ordering.has_unread_wal() {
             return Ok(());
         }
+        self.core.cx.now += 1;
+        self.tick_large_write();
         let Node { core, reads, checkpoints, recovery, health, .. } = self;
-        core.cx.now += 1;
         let is_paused = requests::is_clock_paused(core);
         core.cx.request_clock.tick(core.cx.now, is_paused);
         // Expire requests first, because the next step clears the disk-full state in order to retry.
@@ -257,7 +265,8 @@ impl Node {
             core.ordering.paxos.campaign();
         }
         self.scripts.tick(&mut core.cx, &core.ordering);
-        self.flow.tick(core, recovery, checkpoints, self.scripts.waiting());
+        let slow_disks = self.health.disk_speed.slow_members(core);
+        self.flow.tick(core, recovery, checkpoints, self.scripts.waiting(), slow_disks);
         checkpoints.tick(core, gate);
         // Transfers of state to and from peers. A local cut makes the state from a hand-off durable.
         throttle.tick(&core.cx.options, core.cx.elapsed(), core.ordering.wal.end());
@@ -294,7 +303,8 @@ impl Node {
         let has_quorum_again =
             core.cx.peers.statuses.tick(core.cx.id, core.ordering.configuration(), &reach, now, time);
         let is_report_due = core.cx.peers.statuses.take_report_due(now);
-        if has_quorum_again || is_report_due {
+        // Rule 13: the peers must not count on a replica that cannot write.
+        if (has_quorum_again || is_report_due) && !self.core.paxos().is_wal_stalled() {
             let status = self.status_message();
             self.core.cx.broadcast(Channel::Control, &status);
         }
@@ -322,11 +332,6 @@ impl Node {
     fn fell_behind(&mut self) {
         self.recovery.fell_behind();
         self.core.ordering.paxos.set_candidacy(self.health.candidacy(&self.core, &self.recovery));
-    }
-
-    /// Records how long a [`Step::Write`] of `len` bytes has taken.
-    pub fn on_wal_write(&mut self, len: usize, duration: Duration) {
-        self.health.disk_speed.on_write(len, duration);
     }
 
     /// Reads the rest of the WAL and resumes Paxos, if the scan was deferred.
@@ -528,7 +533,10 @@ impl Node {
             PeerMessage::Overdue(members) => core.cx.peers.overdue.on_report(peer, members),
             PeerMessage::Addresses(addresses) => core.cx.peers.on_addresses(core.cx.id, peer, addresses),
             PeerMessage::Note(bytes) => core.cx.emit(Output::Note(peer, bytes)),
-            PeerMessage::Script(message) => self.scripts.received(&mut core.cx, &core.ordering, peer, message),
+            PeerMessage::Script(message) => {
+                core.cx.outbox.on_request(peer, core.cx.now);
+                self.scripts.received(&mut core.cx, &core.ordering, peer, message)
+            }
             PeerMessage::Busy => {
                 core.cx.peers.statuses.renew(peer, time);
                 core.cx.request_clock.on_busy();
@@ -540,7 +548,10 @@ impl Node {
             }
             PeerMessage::Clock { system_ms, agreed_ms } => self.on_peer_clock(peer, system_ms, agreed_ms),
             PeerMessage::WalLatency(latency) => core.cx.peers.wal_latencies.on_report(peer, latency),
-            PeerMessage::Propose(headers) => core.ordering.enqueue(&mut core.cx, headers),
+            PeerMessage::Propose(headers) => {
+                core.cx.outbox.on_request(peer, core.cx.now);
+                core.ordering.enqueue(&mut core.cx, headers)
+            }
             PeerMessage::Payload { id, bytes } => {
                 if core.ordering.payloads.fetches.last_asked(&id).is_some() {
                     core.cx.peers.link(peer).on_response(bytes.len(), time);
@@ -929,15 +940,6 @@ impl Node {
             ordering.paxos.write_decided();
         }
         Ok(is_due)
-    }
-
-    /// Seals the WAL for a graceful shutdown. Otherwise, corruption of the last write before the next start would be
-    /// mistaken for a torn write.
-    ///
-    /// # Errors
-    /// Returns disk faults other than a full disk.
-    pub fn seal_wal(&mut self) -> Result<(), Fault> {
-        if self.has_unread_wal() { Ok(()) } else { self.core.ordering.wal.seal() }
     }
 
     /// Takes a final cut, so that the next start has little to replay. Returns `None` if none is needed or possible.

@@ -149,8 +149,8 @@ impl Recovery {
         self.download.is_receiving() || self.phase.handoff().is_some_and(|handoff| handoff.donor().is_some())
     }
 
-    /// Returns whether the state is about to be replaced. That happens only directly after a WAL write, before anything
-    /// else is appended.
+    /// Returns whether the state is about to be replaced. That happens only when the WAL is all durable, before
+    /// anything else is appended.
     pub(crate) fn needs_written_wal(&self) -> bool {
         self.is_about_to_fast_forward() || self.download.is_receiving()
     }
@@ -413,7 +413,7 @@ impl Recovery {
         checkpoints: &mut Checkpoints,
     ) -> Result<Option<Offer>, Fault> {
         // The WAL must be fully written, because a restart continues from a durable position in it.
-        if core.ordering.wal.has_work() || core.execution.is_within_a_batch() || checkpoints.is_in_flight() {
+        if !core.ordering.wal.is_durable() || core.execution.is_within_a_batch() || checkpoints.is_in_flight() {
             return Ok(None);
         }
         let executed = core.executed();

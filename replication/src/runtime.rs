@@ -13,8 +13,8 @@
 //! This file has the handle, [`Replica`], with the checks that precede a read or a write. Its other methods are in the
 //! module of their duty, such as `startup`, `requests`, `status` and `shutdown`.
 //!
-//! The WAL uses group commit without a timer: batches that arrive during one write share the next. Writes are large
-//! under load, and an idle replica writes a batch immediately.
+//! The WAL uses group commit: batches that arrive until the next write can start share it. Writes are large under load,
+//! and an idle replica writes a batch immediately.
 
 mod advice;
 mod agreement;
@@ -49,6 +49,7 @@ mod startup;
 mod startup_connector;
 mod statistics;
 mod status;
+mod wal_writers;
 mod watermark;
 
 pub use crate::core::context::output::{BatchReply, CheckpointReply};

@@ -22,7 +22,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "engine",
         below: &["commands"],
-        max_lines: 18_700,
+        max_lines: 18_900,
         nested: &[
             "backup/archive",
             "backup/verify",
@@ -38,7 +38,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "replication",
         below: &["commands", "engine"],
-        max_lines: 32_400,
+        max_lines: 32_800,
         nested: &[
             "batch/progress",
             "cluster/*",

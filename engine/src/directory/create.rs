@@ -174,6 +174,7 @@ pub(crate) fn make(
     if stage == Stage::BeingRestored {
         // This adds an entry to the WAL's sidecar index, so the first startup need not scan the whole file.
         writer.reserve(0)?;
+        writer.flush()?;
     }
     Ok((format, log_files, writer))
 }

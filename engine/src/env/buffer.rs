@@ -56,6 +56,11 @@ impl BlockBuffer {
         BlockBuffer { wants_huge_pages: true, ..BlockBuffer::default() }
     }
 
+    /// Returns whether this is a buffer [of huge pages](BlockBuffer::of_huge_pages).
+    pub fn wants_huge_pages(&self) -> bool {
+        self.wants_huge_pages
+    }
+
     /// Creates a buffer of `len` zeros.
     pub fn zeros(len: usize) -> BlockBuffer {
         let mut buffer = BlockBuffer::new();

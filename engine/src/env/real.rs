@@ -3,6 +3,7 @@
 use super::map::{Appender, Backing, MAX_POPULATE_STEP, PrivateBytes};
 use super::mapped;
 use super::{Clock, Disk, DiskFile, Limits, Metadata, Open, owner};
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, FlockOperation};
 use std::fs;
 use std::io;
@@ -20,8 +21,9 @@ pub struct RealDisk;
 
 struct RealFile {
     file: fs::File,
-    /// Whether each write must be followed by `fdatasync` (the file system refuses direct IO).
-    sync_each_write: bool,
+    /// Present if each write must be followed by `fdatasync` (the file system refuses direct IO), and held for both.
+    /// The kernel reports a failure to only one sync, which could otherwise be that of another thread.
+    sync_each_write: Option<Mutex<()>>,
 }
 
 impl Disk for RealDisk {
@@ -46,7 +48,7 @@ impl Disk for RealDisk {
                 }
             }
         }?;
-        Ok(Arc::new(RealFile { file, sync_each_write }))
+        Ok(Arc::new(RealFile { file, sync_each_write: sync_each_write.then(Mutex::default) }))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
@@ -157,8 +159,9 @@ impl DiskFile for RealFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let must_sync = self.sync_each_write.as_ref().map(Mutex::lock);
         self.file.write_all_at(bytes, offset)?;
-        if self.sync_each_write {
+        if must_sync.is_some() {
             // Never report this as a full disk, which callers retry: data lost by a failed sync is gone.
             self.file.sync_data().map_err(io::Error::other)?;
         }
@@ -253,7 +256,11 @@ mod tests {
     fn buffered_fallback_syncs_every_write() {
         // `/dev/null` accepts every write but cannot be synced.
         let null = || std::fs::OpenOptions::new().write(true).open("/dev/null").unwrap();
-        assert!(RealFile { file: null(), sync_each_write: false }.write_all_at(b"bytes", 0).is_ok());
-        assert!(RealFile { file: null(), sync_each_write: true }.write_all_at(b"bytes", 0).is_err());
+        assert!(RealFile { file: null(), sync_each_write: None }.write_all_at(b"bytes", 0).is_ok());
+        assert!(
+            RealFile { file: null(), sync_each_write: Some(super::Mutex::default()) }
+                .write_all_at(b"bytes", 0)
+                .is_err()
+        );
     }
 }

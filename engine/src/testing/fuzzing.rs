@@ -203,6 +203,7 @@ fn log_bytes(data: &[u8]) -> Vec<u8> {
         let head = FrameHead {
             kind: kinds[usize::from(choice & 3)],
             is_last: choice & 4 != 0,
+            overlap: u16::from(choice >> 4 & 3),
             body_len: if change & 1 != 0 { u32::from(change) << 24 } else { body.len() as u32 },
             body_crc: crc32fast::hash(body) ^ u32::from(change & 2),
             epoch: EPOCH as u32 ^ u32::from(change & 4),

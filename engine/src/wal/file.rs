@@ -100,8 +100,8 @@ pub struct LogFiles {
     pub(super) making: Mutex<()>,
     /// Whether the writer is waiting for `making`.
     pub(super) is_awaited: AtomicBool,
-    /// Incremented at the start and at the end of every write.
-    pub(super) writes: AtomicU64,
+    /// Twice the number of starts and ends of writes, plus one while any is in flight.
+    writes: AtomicU64,
     /// The end of the last durable write with frames, where a scan of the live WAL can stop.
     pub(super) durable: AtomicU64,
     /// Moving average of the write size, in bytes.
@@ -186,8 +186,13 @@ impl LogFiles {
 
     /// Returns a progress counter that advances with each write, and whether a write is in flight.
     pub fn writes(&self) -> (u64, bool) {
-        let changes = self.writes.load(Ordering::Relaxed);
-        (changes, changes % 2 == 1)
+        let writes = self.writes.load(Ordering::Relaxed);
+        (writes / 2, writes % 2 == 1)
+    }
+
+    /// Records that a write has started or ended. Only the writer calls this.
+    pub(super) fn note_writes(&self, is_any_in_flight: bool) {
+        self.writes.store((self.writes().0 + 1) * 2 + u64::from(is_any_in_flight), Ordering::Relaxed);
     }
 
     /// Updates the average write size with a write of `len` bytes.
@@ -316,15 +321,15 @@ impl LogFiles {
             Ok(bytes)
         };
         let bytes = read().map_err(Fault::sync(&path))?;
-        if !super::frame::is_whole_write(bytes.as_slice(), start) {
-            return Err(Fault::corrupt(&path, offset, "the last WAL write changed since it was scanned"));
+        if !super::frame::are_whole_writes(bytes.as_slice(), start) {
+            return Err(Fault::corrupt(&path, offset, "the last WAL writes changed since they were scanned"));
         }
         let write = disk.open(&path, Open::Durable).and_then(|file| file.write_all_at(bytes.as_slice(), offset));
         write.map_err(Fault::sync(&path))
     }
 
-    /// Makes the scanned data up to `end` and the file names durable. `unproven` is a write that may never have been
-    /// durable.
+    /// Makes the scanned data up to `end` and the file names durable. `unproven` has the writes that may never have
+    /// been durable.
     pub(super) fn make_durable(&self, end: LogPosition, unproven: Option<&Range<LogPosition>>) -> Result<(), Fault> {
         let disk = self.environment.disk.as_ref();
         let write_again = || unproven.map_or(Ok(()), |unproven| self.write_again(unproven.clone()));

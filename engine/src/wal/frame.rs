@@ -5,7 +5,7 @@
 //! | 0 | 4 | head_crc | CRC-32 over bytes 4..40 |
 //! | 4 | 1 | kind | [`FrameKind`] |
 //! | 5 | 1 | flags | 1: the last frame of its write |
-//! | 6 | 2 | reserved | 0 |
+//! | 6 | 2 | overlap | the blocks before its write that were not durable when that was submitted |
 //! | 8 | 4 | body_len | |
 //! | 12 | 4 | body_crc | CRC-32 over the body |
 //! | 16 | 4 | epoch | of the file; stale frames in a recycled file have a different one |
@@ -16,6 +16,7 @@
 //! Integers are little-endian. Frames start at multiples of 8; after the last frame of a write the rest of its
 //! block is zero, and the next write starts with the next block.
 
+use crate::env::BLOCK;
 use crate::position::LogPosition;
 
 /// Length of a frame's head.
@@ -33,11 +34,16 @@ pub enum FrameKind {
     /// Marks the end of this file; the WAL continues in the next one.
     End,
     /// Proves that all earlier frames are durable. Written when the WAL goes idle, so that corruption of the last real
-    /// write can be distinguished from a torn write.
+    /// writes can be distinguished from torn ones. Its body means nothing: after a crash, it spans the dropped writes.
     Seal,
 }
 
 impl FrameKind {
+    /// Returns whether the frame holds data, rather than marking a place in the WAL.
+    pub(super) fn is_record(self) -> bool {
+        matches!(self, FrameKind::Payload | FrameKind::Ordering)
+    }
+
     fn code(self) -> u8 {
         match self {
             FrameKind::Payload => 1,
@@ -65,6 +71,8 @@ pub struct FrameHead {
     pub kind: FrameKind,
     /// Whether this is the last frame of its write.
     pub is_last: bool,
+    /// The blocks before its write that were still in flight when that was submitted.
+    pub overlap: u16,
     /// Body length in bytes.
     pub body_len: u32,
     /// CRC-32 of the body.
@@ -85,6 +93,7 @@ impl FrameHead {
         let mut bytes = [0; HEAD_LEN];
         bytes[4] = self.kind.code();
         bytes[5] = u8::from(self.is_last);
+        bytes[6..8].copy_from_slice(&self.overlap.to_le_bytes());
         bytes[8..12].copy_from_slice(&self.body_len.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.body_crc.to_le_bytes());
         bytes[16..20].copy_from_slice(&self.epoch.to_le_bytes());
@@ -106,6 +115,7 @@ impl FrameHead {
         Some(FrameHead {
             kind: FrameKind::from_code(bytes[4])?,
             is_last: bytes[5] == 1,
+            overlap: u16::from_le_bytes([bytes[6], bytes[7]]),
             body_len: u32_at(8),
             body_crc: u32_at(12),
             epoch: u32_at(16),
@@ -119,6 +129,19 @@ impl FrameHead {
     pub fn len(&self) -> u64 {
         frame_len(self.body_len as usize)
     }
+
+    /// Returns the position below which the WAL was durable when this frame's write was submitted.
+    pub fn proves(&self) -> LogPosition {
+        LogPosition::new(self.write_start.get().saturating_sub(u64::from(self.overlap) * BLOCK as u64))
+    }
+}
+
+/// Changes the head at the start of `frames`, which this process has encoded, and returns it.
+pub(super) fn edit_head(frames: &mut [u8], edit: impl FnOnce(&mut FrameHead)) -> FrameHead {
+    let Some(mut head) = frames.first_chunk().and_then(FrameHead::decode) else { unreachable!("a frame starts here") };
+    edit(&mut head);
+    frames[..HEAD_LEN].copy_from_slice(&head.encode());
+    head
 }
 
 /// Returns the padded length of a frame with a body of `body_len` bytes.
@@ -126,18 +149,22 @@ pub fn frame_len(body_len: usize) -> u64 {
     ((HEAD_LEN + body_len) as u64).next_multiple_of(8)
 }
 
-/// Returns whether `bytes` holds every frame of the write at `start`, with valid checksums.
-pub(super) fn is_whole_write(bytes: &[u8], start: LogPosition) -> bool {
+/// Returns whether `bytes` are whole writes from `start` on, with valid checksums.
+pub(super) fn are_whole_writes(bytes: &[u8], start: LogPosition) -> bool {
     let mut at = 0;
     while let Some(head) = bytes.get(at..).and_then(<[u8]>::first_chunk).and_then(FrameHead::decode) {
+        let is_intact = |body| head.kind == FrameKind::Seal || crc32fast::hash(body) == head.body_crc;
         let body = bytes[at + HEAD_LEN..].get(..head.body_len as usize);
-        if head.position != start.plus(at as u64) || body.is_none_or(|body| crc32fast::hash(body) != head.body_crc) {
+        if head.position != start.plus(at as u64) || !body.is_some_and(is_intact) {
             break;
         }
-        if head.is_last {
-            return true;
-        }
         at += head.len() as usize;
+        if head.is_last {
+            at = at.next_multiple_of(BLOCK);
+            if at == bytes.len() {
+                return true;
+            }
+        }
     }
     false
 }
@@ -152,6 +179,7 @@ mod tests {
         let head = FrameHead {
             kind: FrameKind::Ordering,
             is_last: true,
+            overlap: 0,
             body_len: 5,
             body_crc: 6,
             epoch: 7,
@@ -163,6 +191,9 @@ mod tests {
         assert_eq!(&bytes[4..24], [2, 1, 0, 0, 5, 0, 0, 0, 6, 0, 0, 0, 7, 0, 0, 0, 8, 0, 0, 0]);
         assert_eq!((bytes[24], bytes[32]), (9, 10));
         assert_eq!(FrameHead::decode(&bytes), Some(head));
+        let overlapping = FrameHead { overlap: 0x0102, ..head };
+        assert_eq!(overlapping.encode()[6..8], [2, 1]);
+        assert_eq!(FrameHead::decode(&overlapping.encode()), Some(overlapping));
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);

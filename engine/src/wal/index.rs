@@ -8,14 +8,14 @@
 //! with its non-payload frames. That file goes through the page cache, which survives a process kill.
 //!
 //! ```text
-//! index:    | head | write 1 | write 2 | ... | write n |      write k + 1 is recorded once write k is durable
+//! index:    | head | write 1 | write 2 | ... | write n |
 //! WAL:      | payloads .. ordering | payloads .. ordering | ...
 //! ```
 //!
-//! For each process, every recorded write except the last was durable, so the WAL has to be read only from that last
-//! write on. After a kill, nothing follows it. After a power cut the end of the WAL index may be lost, so it proves
-//! nothing about the end of the WAL; the boot id distinguishes the two cases. The WAL index is only an optimization: if
-//! it is missing or invalid, the WAL is scanned.
+//! The frames of a write say how far the WAL was durable when it was submitted, so only a process's last few writes
+//! have to be read from the WAL. After a kill, nothing follows them. After a power cut the end of the WAL index may be
+//! lost, so it proves nothing about the end of the WAL; the boot id distinguishes the two cases. The WAL index is only
+//! an optimization: if it is missing or invalid, the WAL is scanned.
 //!
 //! Files are named `outline/<first position of the WAL file>-<process number>.out`. The file head holds the magic,
 //! version, CRC-32 and boot id. Each record holds a CRC-32 of its remainder, its length, the start and end of the
@@ -25,6 +25,7 @@ use super::frame::{FrameHead, FrameKind, HEAD_LEN};
 use crate::env::{Disk, DiskFile, Open};
 use crate::position::LogPosition;
 use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,8 +50,8 @@ pub(super) struct NotedWrite {
     pub(super) frames: Vec<(FrameHead, Bytes)>,
     /// Sequence number of the process that recorded the write.
     process: u64,
-    /// Whether that process recorded no later write, so that this one may not be durable.
-    is_last: bool,
+    /// Whether a later write of that process proves that this one was durable.
+    is_durable: bool,
 }
 
 /// The WAL's sidecar index, loaded into memory.
@@ -59,8 +60,10 @@ pub struct WalIndex {
     writes: BTreeMap<LogPosition, NotedWrite>,
     /// The most recent process with a recorded write.
     newest: Option<u64>,
-    /// The start and the end of the last write started, if no WAL index data can have been lost since.
-    last: Option<(LogPosition, LogPosition)>,
+    /// The position below which that process has proven the WAL durable.
+    proven: LogPosition,
+    /// The end of the last write started, if no WAL index data can have been lost since.
+    last_end: Option<LogPosition>,
     /// Number for the next process.
     next_process: u64,
 }
@@ -84,7 +87,7 @@ impl WalIndex {
         for (process, noted) in newest_first.into_iter().rev() {
             match noted {
                 Some(noted) => wal_index.take_file(noted, process, disk.boot(), from),
-                None => wal_index.last = None,
+                None => wal_index.last_end = None,
             }
         }
         wal_index
@@ -94,50 +97,53 @@ impl WalIndex {
     fn take_file(&mut self, noted: NotedFile, process: u64, boot: Option<u64>, from: LogPosition) {
         let NotedFile { written_in, stepped_over, records: mut rest } = noted;
         if let Some(start) = stepped_over {
-            self.note_write(process, start);
+            // The first write of a file or a process overlaps no other.
+            self.note_write(process, start, start);
         }
         while let Some(record) = Record::of(&rest) {
             let Record { start, end, .. } = record;
             let Some(frames) = record.frames() else { break };
-            self.note_write(process, start);
+            self.note_write(process, start, frames.last().map_or(LogPosition::ZERO, |(head, _)| head.proves()));
             if end > from {
-                self.writes.insert(start, NotedWrite { end, frames, process, is_last: true });
+                self.writes.insert(start, NotedWrite { end, frames, process, is_durable: false });
             }
-            self.last = (boot.is_some() && boot == Some(written_in)).then_some((start, end));
+            self.last_end = (boot.is_some() && boot == Some(written_in)).then_some(end);
             rest.advance(record.bytes.len());
         }
         if !rest.is_empty() {
             // The incomplete record belongs to a later write.
-            self.last = None;
+            self.last_end = None;
         }
     }
 
-    /// Accounts for another write recorded by `process`.
-    fn note_write(&mut self, process: u64, start: LogPosition) {
+    /// Accounts for another write recorded by `process`, which proves the WAL durable below `proven`.
+    fn note_write(&mut self, process: u64, start: LogPosition, proven: LogPosition) {
         // A new process resumes at the end it found, so writes that earlier processes recorded from there on never
         // completed.
         if self.newest != Some(process) {
-            self.newest = Some(process);
+            (self.newest, self.proven) = (Some(process), start);
             drop(self.writes.split_off(&start));
         }
-        if let Some((_, before)) = self.writes.iter_mut().next_back()
-            && before.process == process
-        {
-            before.is_last = false;
-        }
+        self.proven = self.proven.max(proven);
+        let before = self.writes.range_mut(..proven).rev().map(|(_, write)| write);
+        before.take_while(|write| write.process == process && !write.is_durable).for_each(|it| it.is_durable = true);
     }
 
     /// Returns the write recorded at `start` if it is known to be durable, and has the WAL file's `epoch`. That number
     /// tells the frames of a recycled file from those of its earlier use.
     pub(super) fn durable(&self, start: LogPosition, epoch: u32) -> Option<&NotedWrite> {
-        let write = self.writes.get(&start).filter(|write| !write.is_last)?;
+        let write = self.writes.get(&start).filter(|write| write.is_durable)?;
         write.frames.iter().all(|(head, _)| head.epoch == epoch).then_some(write)
     }
 
-    /// Returns an upper bound on the end of the WAL, if the last write started is known and spans `position`.
+    /// Returns the start of the first write from `from` on that is known to be durable.
+    pub(super) fn first_durable(&self, from: LogPosition) -> Option<LogPosition> {
+        self.writes.range(from..).find(|(_, write)| write.is_durable).map(|(start, _)| *start)
+    }
+
+    /// Returns an upper bound on the end of the WAL, if the last writes started are known and span `position`.
     pub(super) fn known_end(&self, position: LogPosition) -> Option<LogPosition> {
-        let (start, end) = self.last?;
-        (start <= position && position <= end).then_some(end)
+        self.last_end.filter(|end| (self.proven..=*end).contains(&position))
     }
 
     /// Returns the number for the next process.
@@ -263,19 +269,22 @@ pub(crate) fn around(data: &[u8]) -> Vec<u8> {
     [&encode_head(0)[..], &record].concat()
 }
 
-fn encode_record(start: LogPosition, end: LogPosition, write: &[u8], record: &mut Vec<u8>) {
-    record.clear();
-    record.resize(RECORD_HEAD_LEN, 0);
+/// Appends the record of a write to `records`.
+fn encode_record(start: LogPosition, end: LogPosition, write: &[u8], records: &mut Vec<u8>) {
+    let at = records.len();
+    records.resize(at + RECORD_HEAD_LEN, 0);
     let mut rest = write;
     while let Some(head) = rest.first_chunk::<HEAD_LEN>().and_then(FrameHead::decode) {
         let Some((frame, after)) = usize::try_from(head.len()).ok().and_then(|len| rest.split_at_checked(len)) else {
             break;
         };
-        if head.kind != FrameKind::Payload {
-            record.extend_from_slice(frame);
+        // A seal that spans dropped writes is as long as they are.
+        if head.kind == FrameKind::Ordering || head.kind != FrameKind::Payload && head.body_len == 0 {
+            records.extend_from_slice(frame);
         }
         rest = after;
     }
+    let record = &mut records[at..];
     let len = (record.len() - RECORD_HEAD_LEN) as u32;
     record[4..8].copy_from_slice(&len.to_le_bytes());
     record[8..16].copy_from_slice(&start.get().to_le_bytes());
@@ -332,42 +341,62 @@ impl Record {
 }
 
 /// Records the writes of one process. After an error it deletes the WAL index and stops, since nothing depends on it.
+///
+/// The thread that submits a write only queues its record, so that it never waits for the disk. Whichever thread
+/// performs a write first appends all queued records, which keeps them in order.
 pub(super) struct WalIndexWriter {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     process: u64,
+    /// The WAL file that is being written, and the queued records. Writes to different files never overlap.
+    queued: Mutex<(LogPosition, Vec<u8>)>,
+    /// Held while records are appended.
+    output: Mutex<Output>,
+}
+
+#[derive(Default)]
+struct Output {
     /// The WAL file being indexed, its WAL index file, and that file's length.
     file: Option<(LogPosition, Arc<dyn DiskFile>, u64)>,
-    record: Vec<u8>,
+    records: Vec<u8>,
     has_failed: bool,
 }
 
 impl WalIndexWriter {
     pub(super) fn new(disk: &Arc<dyn Disk>, folder: &Path, process: u64) -> WalIndexWriter {
         let (disk, folder) = (Arc::clone(disk), folder.to_path_buf());
-        WalIndexWriter { disk, folder, process, file: None, record: Vec::new(), has_failed: false }
+        WalIndexWriter { disk, folder, process, queued: Mutex::default(), output: Mutex::default() }
     }
 
-    /// Records a write that is about to start. All earlier writes must be durable.
-    pub(super) fn note(&mut self, log_file: LogPosition, start: LogPosition, bytes: &[u8]) {
-        if self.has_failed || self.try_note(log_file, start, bytes).is_ok() {
-            return;
+    /// Queues the record of a write that is being submitted.
+    pub(super) fn note(&self, log_file: LogPosition, start: LogPosition, bytes: &[u8]) {
+        let (file, records) = &mut *self.queued.lock();
+        *file = log_file;
+        encode_record(start, start.plus(bytes.len() as u64), bytes, records);
+    }
+
+    /// Appends the queued records. Call this before each write.
+    pub(super) fn write_notes(&self) {
+        let output = &mut *self.output.lock();
+        let log_file = {
+            let (file, records) = &mut *self.queued.lock();
+            std::mem::swap(records, &mut output.records);
+            *file
+        };
+        if !output.has_failed && !output.records.is_empty() && self.append(output, log_file).is_err() {
+            // The last record would now misstate the end of the WAL, and so would any earlier one: delete all WAL index
+            // files.
+            (output.has_failed, output.file) = (true, None);
+            drop_below(self.disk.as_ref(), &self.folder, LogPosition::new(u64::MAX));
         }
-        self.has_failed = true;
-        // The last record would now misstate the end of the WAL, and so would any earlier one: delete all WAL index
-        // files.
-        self.file = None;
-        drop_below(self.disk.as_ref(), &self.folder, LogPosition::new(u64::MAX));
+        output.records.clear();
+        output.records.shrink_to(1 << 20);
     }
 
-    fn path(&self, log_file: LogPosition) -> PathBuf {
-        self.folder.join(format!("{:016x}-{}.out", log_file.get(), self.process))
-    }
-
-    fn try_note(&mut self, log_file: LogPosition, start: LogPosition, bytes: &[u8]) -> std::io::Result<()> {
-        if self.file.as_ref().is_none_or(|(first, _, _)| *first != log_file) {
+    fn append(&self, output: &mut Output, log_file: LogPosition) -> std::io::Result<()> {
+        if output.file.as_ref().is_none_or(|(first, _, _)| *first != log_file) {
             self.disk.create_folder(&self.folder)?;
-            let path = self.path(log_file);
+            let path = self.folder.join(format!("{:016x}-{}.out", log_file.get(), self.process));
             let file = match self.disk.open(&path, Open::CreateNew) {
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                     self.disk.remove_file(&path)?;
@@ -377,15 +406,11 @@ impl WalIndexWriter {
             };
             // No conclusions are drawn from an unknown boot id.
             file.write_all_at(&encode_head(self.disk.boot().unwrap_or_default()), 0)?;
-            self.file = Some((log_file, file, FILE_HEAD_LEN as u64));
+            output.file = Some((log_file, file, FILE_HEAD_LEN as u64));
         }
-        encode_record(start, start.plus(bytes.len() as u64), bytes, &mut self.record);
-        if let Some((_, file, at)) = &mut self.file {
-            file.write_all_at(&self.record, *at)?;
-            *at += self.record.len() as u64;
-        }
-        if self.record.capacity() > 1 << 20 {
-            self.record = Vec::new();
+        if let Some((_, file, at)) = &mut output.file {
+            file.write_all_at(&output.records, *at)?;
+            *at += output.records.len() as u64;
         }
         Ok(())
     }

@@ -2,7 +2,8 @@
 
 use super::file::LogFiles;
 use super::frame::FrameKind;
-use super::reader::{LogScan, damaged, scan_until, scan_with};
+use super::reader::damaged;
+use super::scan::{LogScan, scan_until, scan_with};
 use crate::env::BLOCK;
 use crate::error::Fault;
 use crate::position::LogPosition;
@@ -11,9 +12,12 @@ impl LogScan {
     /// Scans roughly the last `writes` writes, if the WAL index locates them past `after`. Also returns `None` on any
     /// error, which a full scan will then diagnose.
     pub(crate) fn of_tail(files: &LogFiles, after: LogPosition, writes: usize) -> Option<LogScan> {
-        let start = files.tail_start(writes).filter(|start| *start > after.plus(BLOCK as u64))?;
+        let hint = files.tail_start(writes).filter(|start| *start > after.plus(BLOCK as u64))?;
+        let wal_index = files.index_from(hint);
+        // Any other write may follow a hole, and a scan from there would bring it back.
+        let start = wal_index.first_durable(hint)?;
         let is_block = start.get().is_multiple_of(BLOCK as u64) && files.first_of(start) != start;
-        let scan = is_block.then(|| scan_with(files, start, false, &files.index_from(start)))?.ok()?;
+        let scan = is_block.then(|| scan_with(files, start, false, &wal_index))?.ok()?;
         // A wrong start position with no frames would look like the end of the WAL.
         scan.frames.iter().any(|frame| frame.kind == FrameKind::Ordering).then_some(scan)
     }

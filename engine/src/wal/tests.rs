@@ -7,6 +7,7 @@
 mod corruption;
 mod durable;
 mod files;
+mod overlap;
 mod removal;
 mod torn;
 mod watermark;

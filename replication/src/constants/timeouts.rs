@@ -45,8 +45,8 @@ pub(crate) const LEADER_PROBE_TICKS: u64 = 10;
 pub(crate) const PROBES_FROM_BELOW: u64 = 5;
 /// Ticks after which OmniPaxos resends unanswered messages. Sessions are reliable, so this is rarely needed.
 pub(crate) const PAXOS_RESEND_TICKS: u64 = 40;
-/// Ticks of one WAL write after which a replica stops its heartbeats (rule 13). A shorter delay costs less than an
-/// election.
+/// Ticks of one WAL write after which a replica stops its heartbeats and statuses (rule 13). A shorter delay costs less
+/// than an election.
 pub(crate) const WAL_STALL_TICKS: u64 = 40;
 /// A pause this long counts as a stall: by then the peers have elected a new leader, or are about to.
 pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(500);
@@ -58,7 +58,7 @@ pub(crate) const RESPONDER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest turn that the responder covers for page faults. Those may be other threads' while the replica thread is
 /// stuck.
 pub(crate) const RESPONDER_MAX_TURN: Duration = Duration::from_secs(10);
-/// How long the responder covers a WAL write, for each whole MiB in it. Any working disk is faster.
+/// The time that does not count towards a stall, for each whole MiB in a WAL write. Any working disk is faster.
 pub(crate) const WAL_TIME_PER_MIB: Duration = Duration::from_millis(50);
 /// Ticks for which a replica that should not lead lets its peers elect a leader among themselves. A recovering
 /// leader first waits as long for a takeover.

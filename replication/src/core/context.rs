@@ -1,5 +1,6 @@
 //! What every component of a node shares: identity, settings, the engine, the time, the peers and the outbox.
 
+mod outbox;
 pub(crate) mod output;
 mod request_clock;
 
@@ -13,6 +14,7 @@ use crate::paxos::{Configuration, ReplicaId};
 use crate::types::alarm::AlarmSet;
 use crate::types::header::BatchId;
 use bytes::Bytes;
+use outbox::Outbox;
 use output::{Channel, Output, PendingReply};
 use request_clock::RequestTicks;
 use skink_engine::directory::catalog::Catalog;
@@ -36,7 +38,7 @@ pub(crate) struct Context {
     pub(crate) now: u64,
     pub(crate) request_clock: RequestTicks,
     pub(crate) peers: Peers,
-    outputs: Vec<Output>,
+    pub(crate) outbox: Outbox,
     /// Something changed, so another cycle may find work.
     needs_cycle: bool,
     /// The time after which paused work can continue.
@@ -53,7 +55,7 @@ impl Context {
             now: 0,
             request_clock: RequestTicks::default(),
             peers: Peers::default(),
-            outputs: Vec::new(),
+            outbox: Outbox::default(),
             needs_cycle: true,
             pause: None,
         }
@@ -117,15 +119,7 @@ impl Context {
 
     /// Queues an action for the runtime.
     pub(crate) fn emit(&mut self, output: Output) {
-        self.outputs.push(output);
-    }
-
-    pub(crate) fn outputs(&self) -> &[Output] {
-        &self.outputs
-    }
-
-    pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
-        std::mem::take(&mut self.outputs)
+        self.outbox.push(output, false);
     }
 
     /// Sends a small message to a peer, if a session with it is open.
@@ -137,7 +131,7 @@ impl Context {
     pub(crate) fn send_on(&mut self, channel: Channel, peer: ReplicaId, message: &PeerMessage) {
         if let Some(&SessionInfo { number: session, version, .. }) = self.peers.session(peer) {
             let (head, body) = message.encode(version);
-            self.emit(Output::Send { peer, session, channel, head, body });
+            self.outbox.push(Output::Send { peer, session, channel, head, body }, message.only_extends_log());
         }
     }
 
@@ -219,6 +213,6 @@ impl Context {
 
     /// Tells the clients of proposed batches that the outcome is unknown.
     pub(crate) fn answer_uncertain(&mut self, replies: impl IntoIterator<Item = PendingReply>, cause: &str) {
-        self.outputs.extend(replies.into_iter().map(|reply| reply.uncertain(cause)));
+        replies.into_iter().for_each(|reply| self.emit(reply.uncertain(cause)));
     }
 }

@@ -38,10 +38,11 @@ use proposal_queue::ProposalQueue;
 use sessions::HeldSession;
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
-use skink_engine::wal::{BodyReader, LogFiles};
+use skink_engine::wal::{BodyReader, CompletedWrite, LogFiles};
 use start::DeferredScan;
 use start_check::StartCheck;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use wal::Wal;
 
 /// Ticks between two probes for whether a quorum is responding again.
@@ -214,11 +215,12 @@ impl Ordering {
 
     // ---- the WAL ----
 
-    /// Writes the appended records durably. Blocks. Returns whether there were any.
-    pub(crate) fn write(&mut self) -> Result<bool, Fault> {
-        let Some(cycle) = self.wal.write()? else { return Ok(false) };
-        self.paxos.handle(Event::Durable { cycle });
-        Ok(true)
+    /// Takes the outcome of a WAL write, and tells Paxos what has become durable.
+    pub(crate) fn write_completed(&mut self, write: CompletedWrite, duration: Duration) -> Result<(), Fault> {
+        if let Some(cycle) = self.wal.complete(write, duration)? {
+            self.paxos.handle(Event::Durable { cycle });
+        }
+        Ok(())
     }
 
     /// Returns the WAL position from which a restart continues after a checkpoint at `instance`, and tells Paxos that

@@ -1,10 +1,10 @@
-//! The cycle of a node. Everything that accumulates between two cycles shares one WAL write (group commit); no timer
-//! delays that write.
+//! The cycle of a node. Everything that accumulates until a WAL write can start shares that write (group commit). It
+//! completes in the same cycle or in a later one, as the runtime [chooses](super::wal_writes).
 //!
 //! ```text
-//! events --> Begin ----------> AnswerDecided ------> Write -------> Vote --------> End -------------> Donate
-//!            frames to the     execute and answer    one durable    a follower     execute, answer,   checkpoint
-//!            WAL, early sends  what is durable       WAL write      votes first    cut, recover       chunks
+//! events --> Begin ----------> AnswerDecided ------> Write ----------------> End -------------> Donate
+//!            frames to the     execute and answer    start the due writes;   execute, answer,   checkpoint
+//!            WAL, sends        what is durable       a follower votes        cut, recover       chunks
 //! ```
 //!
 //! A *learner* is a replica so far behind that it will not execute new batches in order for a while. It answers its
@@ -25,22 +25,21 @@ use std::time::Duration;
 /// ```text
 /// let mut next = Some(Step::Begin);
 /// while let Some(step) = next {
+///     if step == Step::Write { write_wal(node)?; }
 ///     next = node.run(step, link_room)?;
 ///     perform(node.take_outputs());
 /// }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Processes the accumulated events: appends to the WAL and emits the messages that need not wait for durability.
+    /// Processes the accumulated events: appends to the WAL and emits the messages that wait for no write.
     Begin,
     /// Executes and answers batches that do not depend on this cycle's WAL write. Under load a decision arrives
     /// together with the next batches, and its clients would otherwise wait for the disk a second time.
     AnswerDecided,
-    /// Writes the appended records durably, unless the write can be deferred. Blocks.
+    /// The runtime first starts the writes that [`Node::take_write`] returns. If one has completed by then, a follower
+    /// emits its vote before it executes anything, because other replicas' clients wait for that.
     Write,
-    /// On a follower, emits the messages that waited for the write before executing anything, because other replicas'
-    /// clients wait for this vote. Skipped if nothing was written.
-    Vote,
     /// Emits the messages that waited for the write, executes decided batches and answers clients.
     End,
     /// Sends large script messages, and parts of checkpoints to recovering peers. Skipped if there are none.
@@ -58,10 +57,7 @@ impl Node {
         match step {
             Step::Begin => self.begin_cycle().map(|()| Some(Step::AnswerDecided)),
             Step::AnswerDecided => self.answer_decided().map(|()| Some(Step::Write)),
-            Step::Write => {
-                Ok(Some(if self.is_write_due() && self.core.ordering.write()? { Step::Vote } else { Step::End }))
-            }
-            Step::Vote => self.vote().map(|()| Some(Step::End)),
+            Step::Write => self.vote().map(|()| Some(Step::End)),
             Step::End => {
                 self.end_cycle()?;
                 Ok((!self.donations().is_empty() || self.scripts.has_large_messages()).then_some(Step::Donate))
@@ -78,24 +74,21 @@ impl Node {
             || self.scripts.has_work(&self.core)
     }
 
-    /// Returns how long after the last cycle a paused replay can continue. Without a cycle then, it waits for a tick.
+    /// Returns how soon a paused replay can continue, or a WAL write can start beside those in flight. Without a cycle
+    /// then, they wait for another event.
     pub fn pause(&self) -> Option<Duration> {
-        self.core.cx.pause()
+        self.core.cx.pause().into_iter().chain(self.time_to_write()).min()
     }
 
-    /// Returns whether there are outputs for the runtime to perform.
+    /// Returns whether there may be outputs for the runtime to perform.
     pub fn has_outputs(&self) -> bool {
-        !self.core.cx.outputs().is_empty()
+        !self.core.cx.outbox.outputs().is_empty()
     }
 
     /// Takes the outputs that the runtime must perform now.
     pub fn take_outputs(&mut self) -> Vec<Output> {
-        self.core.cx.take_outputs()
-    }
-
-    /// Returns whether the WAL must be written in this cycle.
-    pub(super) fn is_write_due(&self) -> bool {
-        self.core.ordering.wal.has_work() && !learner::may_defer_write(&self.core, &self.recovery)
+        let holds = self.time_to_write().is_some_and(|time| !time.is_zero()) && self.core.ordering.leads();
+        self.core.cx.outbox.take(holds, self.core.cx.now)
     }
 
     // ---- the steps, in their order ----
@@ -104,13 +97,15 @@ impl Node {
     pub(super) fn begin_cycle(&mut self) -> Result<(), Fault> {
         let Node { core, recovery, .. } = self;
         core.cx.begin_cycle();
+        self.has_written = false;
         self.throttle.cycle_began(core.cx.elapsed());
         if core.ordering.has_unread_wal() {
             return Ok(());
         }
         recovery.begin_cycle(core);
-        let is_learner = learner::is_learner(core, recovery);
-        core.ordering.paxos.learn_ahead(is_learner);
+        // A read needs only the headers of the decided batches that do not write its keys, and so no local write.
+        let learns_ahead = learner::is_learner(core, recovery) || self.reads.batches().next().is_some();
+        core.ordering.paxos.learn_ahead(learns_ahead);
         if let Some(read) = self.reads.start_index_request(core.cx.request_clock.now()) {
             core.ordering.paxos.handle(Event::ReadArrived { read });
         }
@@ -132,7 +127,7 @@ impl Node {
         let is_far_behind = learner::is_learner(core, recovery) && core.is_behind() && !recovery.is_up_to_date(core);
         // Without a write to precede, `Step::End` follows at once and answers, so only a replica that is far behind
         // continues. The step is also skipped on a standalone server, while Paxos is paused, and before a fast-forward.
-        if !(core.ordering.wal.has_work() || is_far_behind)
+        if !(core.ordering.wal.has_unsubmitted() || is_far_behind)
             || core.paxos().is_standalone()
             || core.ordering.has_unread_wal()
             || recovery.is_about_to_fast_forward()
@@ -155,8 +150,7 @@ impl Node {
     /// Answers local clients by executing the backlog, if that can precede the write.
     fn answer_in_order(&mut self) -> Result<(), Fault> {
         let Core { cx, execution, .. } = &self.core;
-        // A cut refers to a WAL position and a promise, so both must be written first. With a large backlog, vote
-        // first.
+        // A cut takes long, and so does a large backlog. Start the write first.
         let backlog = execution.backlog();
         if backlog.len() > execution.slice_batches(&cx.options)
             || !backlog.iter().all(is_command_batch)
@@ -184,7 +178,7 @@ impl Node {
 
     pub(super) fn vote(&mut self) -> Result<(), Fault> {
         let ordering = &self.core.ordering;
-        if ordering.has_unread_wal() || ordering.leads() || self.recovery.needs_written_wal() {
+        if !self.has_written || ordering.has_unread_wal() || ordering.leads() || self.recovery.needs_written_wal() {
             Ok(())
         } else {
             self.perform_effects()
@@ -192,10 +186,10 @@ impl Node {
     }
 
     pub(super) fn end_cycle(&mut self) -> Result<(), Fault> {
-        // The state is replaced first, directly after the write, before Paxos appends anything else.
+        // The state is replaced first, while the WAL is all durable, before Paxos appends anything else.
         self.fast_forward()?;
         if self.core.ordering.has_unread_wal() {
-            // Do this run's initial WAL write while waiting for the donor's answer.
+            // Start this run's initial WAL write while waiting for the donor's answer.
             return if self.recovery.phase().is_seeking_donor() { self.core.ordering.wal.begin() } else { Ok(()) };
         }
         // A replica with a new disk may accept requests once its barrier is delivered. Its batch ids then need a fresh
@@ -230,6 +224,7 @@ impl Node {
     /// Tells the leader how far this replica has executed, if its flow control needs that.
     fn report_progress(&mut self) {
         if self.flow.take_report_due(&self.core)
+            && !self.core.paxos().is_wal_stalled()
             && let Some(leader) = self.core.ordering.leader()
         {
             let status = self.status_message();

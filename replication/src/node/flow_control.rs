@@ -59,7 +59,10 @@ pub(crate) struct FlowControl {
     reported: u64,
     /// Whether that report showed a backlog. The leader may be waiting to hear that it has cleared.
     had_backlog: bool,
+    /// The followers whose disks are much slower than those of a quorum. No client waits for them.
+    slow_disks: Vec<ReplicaId>,
 }
+
 impl FlowControl {
     /// Resets the window on loss of leadership or a new ballot, in which instances may be reused.
     fn clear(&mut self) {
@@ -76,6 +79,7 @@ impl FlowControl {
     ) -> Result<bool, Fault> {
         if !core.ordering.leads()
             || core.ordering.wal.is_blocked()
+            || core.ordering.wal.is_backed_up()
             || checkpoints.has_long_log(core)
             || core.lacks_initial_state()
         {
@@ -130,7 +134,15 @@ impl FlowControl {
     }
 
     /// Updates the throttle and the window. `waiting_calls` submissions of scripts count like queued proposals.
-    pub(crate) fn tick(&mut self, core: &Core, recovery: &Recovery, checkpoints: &Checkpoints, waiting_calls: usize) {
+    pub(crate) fn tick(
+        &mut self,
+        core: &Core,
+        recovery: &Recovery,
+        checkpoints: &Checkpoints,
+        waiting_calls: usize,
+        slow_disks: Vec<ReplicaId>,
+    ) {
+        self.slow_disks = slow_disks;
         if waiting_calls > 0 {
             self.is_throttling |= self.throttle.is_holding();
             self.is_holding |= self.window.is_shut();
@@ -188,14 +200,18 @@ impl FlowControl {
             let is_own = replica == core.cx.id;
             let status = if is_own { recovery.status(core, checkpoints) } else { core.statuses().of(replica) };
             let condition = if is_own { Some(status.condition) } else { core.statuses().recent_condition(replica) };
-            let is_there = matches!(condition, Some(Condition::Serving | Condition::CatchingUp));
+            let is_there = matches!(condition, Some(Condition::Serving | Condition::CatchingUp))
+                && !self.slow_disks.contains(&replica);
             let has_grace = condition == Some(Condition::CatchingUp)
                 && core.cx.peers.session(replica).is_some_and(|session| time < session.opened + RECOVERY_GRACE);
             // A recovering replica learns the decided index at once, and then advances it as fast as it receives
             // batches.
             let intake = Standing { done: status.decided.get(), overdue: 0, may_hold: is_there && !is_own };
+            // The batches that wait for its disk are not its backlog yet. During a hand-off, `durable` stays behind.
+            let is_logged = status.durable >= status.executed;
+            let unwritten = if is_logged { status.decided.get().saturating_sub(status.durable.get()) } else { 0 };
             let execution = Standing {
-                done: status.executed.get(),
+                done: status.executed.get() + unwritten,
                 overdue: status.decided.get().saturating_sub(allowed_backlog(&core.cx.options)),
                 may_hold: is_there && !has_grace && !is_replaying,
             };

@@ -178,9 +178,9 @@ impl Node {
         self.is_request_clock_paused() && self.scripts.is_round_long(&self.core.cx)
     }
 
-    /// Returns the number of bytes that wait for the next WAL write.
+    /// Returns the bytes of the WAL that are not durable yet, all of which are in memory.
     pub fn unwritten_bytes(&self) -> usize {
-        self.core.ordering.wal.gathered()
+        self.core.ordering.wal.buffered_bytes()
     }
 
     /// Returns whether execution is waiting for disk space.

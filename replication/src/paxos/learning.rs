@@ -1,14 +1,11 @@
-//! Delivery ahead of local durability: the exception to rule 7 for a follower that is catching up.
+//! Delivery ahead of local durability: the exception to rule 7 for a follower that is catching up or has reads waiting.
 //!
-//! Rule 7 delivers only locally durable entries, because a leader's decided index counts its own vote before that vote
-//! is durable. However, no replica sends a decided index before the votes behind it are durable. Once a follower's
-//! promise is durable, and with it every vote that it counted as leader, everything it knows to be decided is therefore
-//! durable on a quorum.
+//! Rule 7 delivers only locally durable entries, because a cut must find them in the WAL. Everything that a replica
+//! knows to be decided is durable on a quorum, however, so clients may rely on it before that.
 
 use super::entry::Entry;
 use super::message::Message;
 use super::protocol::Protocol;
-use super::rules::Rule;
 use super::state::LogState;
 use skink_engine::position::Instance;
 
@@ -39,7 +36,6 @@ impl Protocol {
         let is_command_batch = |(entry, _): (&Entry, _)| entry.payload().is_some();
         self.learns_ahead
             && self.delivered < state.decided()
-            && (self.follows_durably(state) || !self.options.rules.hold(Rule::LearnAsFollower))
             && state.entry(self.delivered).is_some_and(is_command_batch)
     }
 

@@ -37,8 +37,8 @@ impl Default for Ticks {
 pub(super) struct Liveness {
     /// Ticks that this replica has spent in the prepare phase as a candidate.
     preparing: u64,
-    /// The last durable cycle. `stalled` counts the ticks for which it has not advanced despite pending writes.
-    durable: CycleNumber,
+    /// A closed cycle, and the ticks for which it has not become durable. Once it has, the newest takes its place.
+    watched: CycleNumber,
     stalled: u64,
     since_probe: u64,
     /// The peer that last claimed leadership, while its session is open.
@@ -120,10 +120,11 @@ impl Liveness {
 
     /// Advances the timers by one tick, and returns what is due.
     pub(super) fn tick(&mut self, role: Role, durability: &Durability, ticks: &Ticks) -> Due {
-        let cycle = durability.durable().cycle;
-        let is_writing = durability.last_closed() > cycle;
-        self.stalled = if is_writing && self.durable == cycle { self.stalled + 1 } else { 0 };
-        self.durable = cycle;
+        if durability.durable().cycle >= self.watched {
+            (self.watched, self.stalled) = (durability.last_closed(), 0);
+        } else {
+            self.stalled += 1;
+        }
         self.preparing = if role.leads && !role.accepts { self.preparing + 1 } else { 0 };
         let ask_again = self.preparing >= 2 * ticks.election;
         if ask_again {
@@ -138,6 +139,11 @@ impl Liveness {
         self.rival_silence = if self.rival.is_some() { self.rival_silence + 1 } else { 0 };
         let preempt = self.rival.filter(|_| self.rival_silence >= RIVAL_TIMEOUTS * ticks.election);
         Due { ask_again, probe, preempt }
+    }
+
+    /// Does not count the ticks so far towards a stall.
+    pub(super) fn excuse_stall(&mut self) {
+        self.stalled = 0;
     }
 
     /// Returns whether WAL writes are so slow that another replica should lead (rule 13).

@@ -231,6 +231,8 @@ impl Protocol {
                 self.log.lock().advance_durable(cycle);
                 if self.is_standalone() {
                     self.decide_standalone();
+                } else if self.role.leads {
+                    self.count_early_votes();
                 }
             }
             Event::ReadArrived { read } => self.read_arrived(read),
@@ -405,7 +407,7 @@ impl Protocol {
     // ---- delivery ----
 
     /// Emits the newly decided entries in order, and notes those whose payloads must be fetched. An entry is
-    /// `deliverable` once it is both decided and locally durable. With `learns_ahead`, a follower also delivers a
+    /// `deliverable` once it is both decided and locally durable. With `learns_ahead`, it also delivers a
     /// decided batch that is not durable here yet (`is_next_learned`).
     fn deliver(&mut self) {
         let state = self.log.lock();

@@ -182,7 +182,7 @@ impl Protocol {
             AdmissionState { role: self.role, state: &state, configuration: &self.configuration, rules }.fit(message)
         };
         let message = match fit {
-            Fit::Message(message) => message,
+            Fit::Message(message) => self.limit_vote(peer, message),
             Fit::TooShort => return self.with_object(|object| object.reconnected(peer.pid())),
             Fit::Impossible(what) => return self.restart_session(peer, what),
             Fit::Over => return,
@@ -222,6 +222,27 @@ impl Protocol {
         // without them is queued after it. The follower's log would then silently lack those entries.
         if !is_of_accept_phase && rules.hold(Rule::TakeBetween) {
             self.collect();
+        }
+    }
+
+    /// Counts a follower's vote only as far as this leader's log is durable, and keeps the rest for later (rule 7).
+    /// OmniPaxos takes the leader's own vote for granted. A decision that relied on it could not be sent yet, and would
+    /// hold back the next entries, and the news of earlier decisions that the followers' reads wait for.
+    fn limit_vote(&mut self, peer: ReplicaId, message: Message) -> Message {
+        let Message::Accepted { ballot, accepted } = message else { return message };
+        let durable = self.durable();
+        let is_limited = self.role.leads && ballot == self.role.promise && self.options.rules.hold(Rule::EagerBound);
+        let Some(session) = self.sessions.get_mut(peer).filter(|_| is_limited) else { return message };
+        session.early_vote = (accepted > durable).then_some(message);
+        Message::Accepted { ballot, accepted: accepted.min(durable) }
+    }
+
+    /// Counts more of the votes that `limit_vote` has kept, because more of this leader's log is durable.
+    pub(super) fn count_early_votes(&mut self) {
+        for peer in self.sessions.peers() {
+            if let Some(vote) = self.sessions.get_mut(peer).and_then(|session| session.early_vote.take()) {
+                self.hand_over(peer, vote);
+            }
         }
     }
 

@@ -60,12 +60,10 @@ rules! {
     PinWhilePreparing,
     /// 7: a message is sent only once the WAL is durable up to its cycle.
     DurableBeforeSend,
-    /// 7: an AcceptDecide or a Decide is sent early only if its decided index is durable.
+    /// 7: a leader decides, and announces, only what is durable in its own log.
     EagerBound,
     /// 7: only durable entries are delivered.
     DeliverDurable,
-    /// 7: only a follower whose promise is durable delivers ahead of local durability.
-    LearnAsFollower,
     /// 7: the durable length falls when a suffix is overwritten.
     DurableFalls,
     /// 8: one Promise per session and ballot.

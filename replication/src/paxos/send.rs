@@ -67,10 +67,17 @@ impl Protocol {
     }
 
     fn withholds_heartbeats(&self) -> bool {
-        // Rule 13: a replica that cannot write cannot lead, and must not appear able to.
-        let is_stalled =
-            self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled);
-        is_stalled || self.candidacy == Candidacy::Silent || self.cannot_win_election()
+        self.is_wal_stalled() || self.candidacy == Candidacy::Silent || self.cannot_win_election()
+    }
+
+    /// Returns whether a WAL write takes so long that this replica cannot lead, and must not appear able to (rule 13).
+    pub(crate) fn is_wal_stalled(&self) -> bool {
+        self.liveness.is_stalled(&self.options.ticks) && self.options.rules.hold(Rule::SilentWhenStalled)
+    }
+
+    /// Records that the size of the WAL writes in flight explains how long they have taken so far.
+    pub(crate) fn excuse_slow_write(&mut self) {
+        self.liveness.excuse_stall();
     }
 
     /// Returns a heartbeat reply, for any round, that keeps the current leader in place. A follower cannot tell whether

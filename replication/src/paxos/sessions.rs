@@ -35,6 +35,8 @@ pub(super) struct PaxosSession {
     pub(super) promised: Option<Ballot>,
     /// The ballot of the last Prepare in this session that counted as a heartbeat.
     pub(super) followed: Option<Ballot>,
+    /// The peer's last vote, while it reaches beyond this leader's durable log (rule 7).
+    pub(super) early_vote: Option<Message>,
     /// Messages waiting for payloads or a checkpoint, and those queued behind them.
     pub(super) inbound: VecDeque<Message>,
     pub(super) inbound_weight: usize,
@@ -54,6 +56,7 @@ impl PaxosSession {
             incarnation,
             promised: None,
             followed: None,
+            early_vote: None,
             inbound: VecDeque::new(),
             inbound_weight: 0,
             outbound: VecDeque::new(),

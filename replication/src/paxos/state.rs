@@ -218,8 +218,8 @@ impl LogState {
         self.open.shortest.unwrap_or(self.entries_len())
     }
 
-    /// Returns the length up to which entries may be executed, served and answered (rule 7). It can be below the
-    /// decided index, which may count this replica's not-yet-durable vote.
+    /// Returns the length up to which entries may be executed in order (rule 7). It is below the decided index if a
+    /// quorum of other replicas has written them first.
     pub(super) fn deliverable(&self) -> usize {
         match self.rules.hold(Rule::DeliverDurable) {
             true => self.decided.min(self.durability.durable().len),

@@ -39,7 +39,7 @@ pub(crate) fn may_defer_write(core: &Core, recovery: &Recovery) -> bool {
     let is_answer_near = || recovery.is_just_started(core) || recovery.speedy.expects_payload();
     is_learner(core, recovery)
         && wal.waited() < if wal.defers() && is_answer_near() { FIRST_ANSWER_TICKS } else { 1 }
-        && wal.gathered() < MAX_GATHERED
+        && wal.buffered_bytes() < MAX_GATHERED
         && !recovery.needs_written_wal()
         && core.paxos().owes_only_votes()
         && core.statuses().serving(core.cx.id, core.configuration()) >= core.configuration().majority()

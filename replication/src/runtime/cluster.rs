@@ -4,9 +4,8 @@
 //! poll: sockets, jobs, time -> node -> each step of the node's cycle -> send, answer
 //! ```
 //!
-//! One thread handles the peer sockets, consensus, the WAL and execution, because on small machines a hop between
-//! threads costs more than the work that it would offload. During a WAL write, the socket buffers collect the input for
-//! the next cycle.
+//! One thread handles the peer sockets, consensus and execution, because on small machines a hop between threads costs
+//! more than the work that it would offload. For the same reason it writes the WAL, but only while the disk is fast.
 //!
 //! `Runner::serve` alternates `gather`, which passes input to the node, and `turn`, which runs the node's cycle,
 //! performs its outputs and publishes its state to the other threads. A standalone server drives the same `Runner` from
@@ -21,6 +20,7 @@ use super::log_preparation::LogPreparation;
 use super::members::Roster;
 use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
+use super::wal_writers::{Completion, WalWriters};
 use super::watermark::WatermarkThread;
 use super::{Job, Notice, ReplicaOptions, Shared, health};
 use crate::cluster::status::PublishedStatus;
@@ -103,6 +103,9 @@ pub(super) struct Runner {
     pub(super) background: Handle,
     pub(super) log_preparation: Option<LogPreparation>,
     watermark: WatermarkThread,
+    pub(super) wal_writers: WalWriters,
+    /// Whether the thread that runs this turn may perform a WAL write.
+    pub(super) may_write: bool,
     pub(super) sessions: BTreeMap<ReplicaId, (SessionNumber, WireVersion)>,
     /// Peers rejected for a stale data directory, with their current incarnation. They keep reconnecting, so the error
     /// is logged only once.
@@ -131,7 +134,10 @@ impl Runner {
         (log_preparation, watermark): (LogPreparation, WatermarkThread),
     ) -> Runner {
         let watch = RecoveryTracker::new(began, shared.options.recovery, &node);
+        let wakes = Arc::clone(&shared);
         let mut runner = Runner {
+            wal_writers: WalWriters::new(shared.clock.clone(), Arc::new(move || wakes.jobs.wake_up())),
+            may_write: true,
             watch,
             shared,
             node,
@@ -225,7 +231,8 @@ impl Runner {
         if self.node.record_decided()? {
             self.cycle()?;
         }
-        self.node.seal_wal()?;
+        self.node.seal_wal();
+        self.write_wal()?;
         let cut = self.node.last_cut();
         let waits = cut.is_none() && self.node.is_full();
         if let Some(cut) = cut {
@@ -260,7 +267,7 @@ impl Runner {
 
     /// Returns how long the loop may sleep if no event arrives.
     pub(super) fn timeout(&self) -> Duration {
-        let has_work = self.node.has_work() || !self.shared.jobs.is_empty();
+        let has_work = self.node.has_work() || !self.shared.jobs.is_empty() || self.wal_writers.has_completion();
         if has_work || self.is_done() {
             return Duration::ZERO;
         }
@@ -278,7 +285,7 @@ impl Runner {
         self.take_in()
     }
 
-    /// Passes transport events, queued jobs and elapsed ticks to the node.
+    /// Passes completed writes, transport events, queued jobs and elapsed ticks to the node.
     pub(super) fn take_in(&mut self) -> Result<(), Fault> {
         // Read the clock once: a pause between two reads would be hidden by the tick below.
         let now = Instant::now();
@@ -290,7 +297,10 @@ impl Runner {
             self.node.on_thread_stall();
             self.shared.expiry_guard.require_confirmation();
         }
-        self.shared.beat(self.node.is_request_clock_paused());
+        while let Some(completion) = self.wal_writers.take_completion(false) {
+            self.written(completion)?;
+        }
+        self.shared.beat(self.node.is_request_clock_paused(), self.node.write_stall());
         let mut events = std::mem::take(&mut self.events);
         for event in events.drain(..) {
             self.event(event)?;
@@ -391,18 +401,13 @@ impl Runner {
     fn cycle(&mut self) -> Result<(), Fault> {
         let mut next = Some(Step::Begin);
         while let Some(step) = next {
-            let write_len = (step == Step::Write).then(|| self.node.unwritten_bytes());
-            self.transport.begin_step(write_len, || self.node.heartbeat_reply());
+            if step == Step::Write {
+                self.write_wal()?;
+            }
+            self.transport.begin_step(None, || self.node.heartbeat_reply());
             let link_capacity =
                 |peer| DONATION_BACKLOG.saturating_sub(self.transport.lock().backlog(peer, Channel::Payload));
-            let write_started = (step == Step::Write).then(Instant::now);
             next = self.node.run(step, &link_capacity)?;
-            // `Vote` follows only if something was written.
-            if let (Some(started), Some(len), Some(Step::Vote)) = (write_started, write_len, next) {
-                let duration = started.elapsed();
-                self.shared.statistics.wal_syncs.record(duration, 1);
-                self.node.on_wal_write(len, duration);
-            }
             if step == Step::End || step == Step::AnswerDecided && self.node.has_outputs() {
                 self.publish_progress();
                 self.shared.notices.collect(&mut self.node);
@@ -416,6 +421,33 @@ impl Runner {
             self.log_preparation.iter().for_each(LogPreparation::wake);
         }
         Ok(())
+    }
+
+    /// Starts the WAL writes that are due. Blocks for one that this thread performs, and while the node must wait.
+    fn write_wal(&mut self) -> Result<(), Fault> {
+        loop {
+            let own = match self.node.take_write()? {
+                Some(write) => match self.wal_writers.delegate(write, self.may_write) {
+                    None => continue,
+                    own => own,
+                },
+                None if self.node.must_await_write() => None,
+                None => return Ok(()),
+            };
+            self.transport.begin_step(Some(self.node.unwritten_bytes()), || self.node.heartbeat_reply());
+            let completion = match own {
+                Some(write) => self.wal_writers.perform(write),
+                None => self.wal_writers.take_completion(true).expect("the node waits only for a write in flight"),
+            };
+            self.written(completion)?;
+        }
+    }
+
+    fn written(&mut self, (write, duration): Completion) -> Result<(), Fault> {
+        if write.summary().has_records {
+            self.shared.statistics.wal_syncs.record(duration, 1);
+        }
+        self.node.on_written(write, duration)
     }
 
     /// Performs all outputs of the node: messages, replies to clients, and work for other threads.

@@ -19,13 +19,13 @@ impl Replica {
     }
 
     /// Like [`Replica::submit`], for a thread that is idle until the reply arrives. If the replica is standalone and no
-    /// other thread is running it, the caller logs and executes all queued batches itself and invokes their reply
-    /// callbacks.
+    /// other thread is running it, the caller logs all queued batches itself. On a fast disk it also waits for the
+    /// write, executes them and invokes their reply callbacks.
     pub fn submit_and_help(&self, batch: LocalBatch, reply: BatchReply) {
         let Some(standalone) = &self.standalone else { return self.submit(batch, reply) };
         // Otherwise the caller that queued the first job wakes the replica thread or executes this batch too.
         if self.shared.jobs.add(Job::Batch(Box::new(batch), reply)) {
-            standalone.help();
+            standalone.help(true);
         }
     }
 

@@ -5,8 +5,8 @@
 //! can be interrupted. An election would not help, because the next leader executes the same commands.
 //!
 //! The responder acts only while there is progress: page faults complete, or a thread that executes commands is
-//! running. It covers a WAL write only for as long as its size explains, so a replica whose disk has stalled still
-//! falls silent (rule 13). Heartbeats affect only who leads, not safety.
+//! running. It covers a wait for the WAL only for as long as the size explains, so a replica whose disk has stalled
+//! still falls silent (rule 13). Heartbeats affect only who leads, not safety.
 //!
 //! A *turn* is the replica thread's work between two polls of the sockets. If one is long because of its work, and not
 //! only of page faults, the responder also tells the peers and this replica's server that the replica is busy. They
@@ -130,8 +130,8 @@ impl SharedTransport {
         MutexGuard::map(self.state.lock(), |state| &mut state.transport)
     }
 
-    /// Sets the reply that the responder gives from now on; `None` silences it. `write_len` is the number of
-    /// bytes that the step writes to the WAL, if it is that step.
+    /// Sets the reply that the responder gives from now on; `None` silences it. If the replica thread is
+    /// about to wait for the WAL, `write_len` is the bytes that it waits for.
     pub(super) fn begin_step(&self, write_len: Option<usize>, reply: impl FnOnce() -> Option<Heartbeat>) {
         if self.responder.is_some() {
             let mut state = self.state.lock();
@@ -202,7 +202,7 @@ impl State {
     }
 
     fn report_busy(&mut self, shared: &Shared) {
-        shared.beat(true);
+        shared.beat(true, Duration::ZERO);
         shared.cluster_status.lock().renew();
         for (id, peer) in &self.peers {
             let (head, body) = PeerMessage::Busy.encode(peer.version);

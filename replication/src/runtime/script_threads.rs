@@ -123,7 +123,8 @@ impl Replica {
         let shared = Arc::downgrade(&self.shared);
         let on_round_end = move || {
             if let Some(standalone) = standalone.upgrade() {
-                standalone.help();
+                // The next round must not wait for the disk.
+                standalone.help(false);
             } else if let Some(shared) = shared.upgrade() {
                 shared.jobs.wake_up();
             }

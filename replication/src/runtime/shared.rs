@@ -117,14 +117,15 @@ impl Shared {
 
     /// Records that the replica thread is working. If `is_paused`, requests wait for a long script or command, and the
     /// *request clock*, which their timeouts use, stands still until the next beat, for a limited time.
-    pub(super) fn beat(&self, is_paused: bool) {
+    /// `write_stall` is for how long a WAL write has been overdue.
+    pub(super) fn beat(&self, is_paused: bool, write_stall: Duration) {
         let pause = match self.options.cluster {
             _ if !is_paused => Duration::ZERO,
             Some(_) => STALL_THRESHOLD,
             // A standalone server has no heartbeat thread that would beat during a long cycle.
             None => MAX_BUSY_TIME,
         };
-        self.pulse.beat(&*self.clock, pause);
+        self.pulse.beat(&*self.clock, pause, write_stall);
     }
 
     pub(super) fn request_time(&self) -> Duration {

@@ -1,4 +1,4 @@
-//! Stall detection for the replica thread. The thread writes the WAL itself, so an unresponsive disk blocks it and it
+//! Stall detection. An unresponsive disk holds up the WAL's writes, and may block the replica thread too, which then
 //! cannot fail its own requests. The threads that serve clients check for a stall here.
 //!
 //! They also read the request clock here: the monotonic time without the waits for long scripts and commands.
@@ -14,12 +14,13 @@ use std::time::Duration;
 pub(super) struct Pulse(Mutex<Option<Beat>>);
 
 /// A sign of life at the monotonic time `at`, when the request clock showed `request_time`. That clock then stands
-/// still for `pause`.
+/// still for `pause`. A WAL write had been overdue for `write_stall` by then.
 #[derive(Clone, Copy)]
 struct Beat {
     at: Duration,
     request_time: Duration,
     pause: Duration,
+    write_stall: Duration,
 }
 
 impl Beat {
@@ -30,17 +31,17 @@ impl Beat {
 
 impl Pulse {
     /// Records that the thread is working. The request clock stands still until the next beat, for at most `pause`.
-    pub(super) fn beat(&self, clock: &impl Clock, pause: Duration) {
+    pub(super) fn beat(&self, clock: &impl Clock, pause: Duration, write_stall: Duration) {
         let at = clock.elapsed();
         let mut last = self.0.lock();
         let request_time = last.map_or(Duration::ZERO, |beat| beat.request_time_at(at));
-        *last = Some(Beat { at, request_time, pause });
+        *last = Some(Beat { at, request_time, pause, write_stall });
     }
 
-    /// Returns the time since the last beat, or zero before the first.
+    /// Returns the time since the thread and the WAL were last seen to make progress, or zero before the first beat.
     pub(super) fn age(&self, clock: &impl Clock) -> Duration {
         let now = clock.elapsed();
-        self.0.lock().map_or(Duration::ZERO, |beat| now.saturating_sub(beat.at))
+        self.0.lock().map_or(Duration::ZERO, |beat| now.saturating_sub(beat.at) + beat.write_stall)
     }
 
     pub(super) fn request_time(&self, clock: &impl Clock) -> Duration {
@@ -50,8 +51,8 @@ impl Pulse {
 }
 
 impl Replica {
-    /// Returns the time since a cluster member's event loop last made progress. This is short unless the disk is
-    /// unresponsive or the process was paused.
+    /// Returns the time since a cluster member's event loop or WAL last made progress. This is short unless the disk
+    /// is unresponsive or the process was paused.
     pub fn stalled_for(&self) -> Duration {
         if self.is_clustered() { self.shared.pulse.age(&*self.shared.clock) } else { Duration::ZERO }
     }
@@ -84,7 +85,7 @@ mod tests {
     fn request_time_omits_pauses_but_not_a_stall_during_one() {
         let (pulse, clock) = (Pulse::default(), SimClock::default());
         for (pause_ms, gap_ms, expected_ms) in [(0, 10, 10), (500, 400, 10), (0, 10, 20), (500, 2500, 2020)] {
-            pulse.beat(&clock, Duration::from_millis(pause_ms));
+            pulse.beat(&clock, Duration::from_millis(pause_ms), Duration::ZERO);
             clock.advance(gap_ms);
             assert_eq!(pulse.request_time(&clock).as_millis(), expected_ms);
         }

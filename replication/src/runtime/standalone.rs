@@ -7,14 +7,15 @@
 //!
 //! There are no sockets to poll, so the replica thread sleeps without holding the lock. Callers run turns themselves
 //! because, for a single client, waking the replica thread and being woken by it costs as much as the WAL write.
+//! So do the script thread when its round ends, and a writer thread when its write has completed.
 
 use super::Shared;
 use super::cluster::Runner;
 use parking_lot::Mutex;
 use skink_engine::error::Fault;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -32,9 +33,10 @@ struct Turn {
 }
 
 impl Turn {
-    /// Runs one turn of the event loop.
-    fn take(&mut self) {
+    /// Runs one turn of the event loop. Unless this thread `may_write`, it leaves a WAL write to another.
+    fn take(&mut self, may_write: bool) {
         let runner = &mut self.runner;
+        runner.may_write = may_write;
         let result = catch_unwind(AssertUnwindSafe(|| runner.take_in().and_then(|()| runner.turn())));
         self.fault = result.unwrap_or_else(|_| Err(super::startup::broken_invariant())).err();
     }
@@ -46,8 +48,12 @@ impl Turn {
 }
 
 impl Standalone {
-    pub(super) fn new(shared: Arc<Shared>, runner: Runner) -> Arc<Standalone> {
-        Arc::new(Standalone { shared, turn: Mutex::new(Some(Turn { runner, fault: None })) })
+    pub(super) fn new(shared: Arc<Shared>, mut runner: Runner) -> Arc<Standalone> {
+        Arc::new_cyclic(|standalone: &Weak<Standalone>| {
+            let standalone = standalone.clone();
+            runner.wal_writers.wake = Arc::new(move || standalone.upgrade().iter().for_each(|it| it.help(true)));
+            Standalone { shared, turn: Mutex::new(Some(Turn { runner, fault: None })) }
+        })
     }
 
     /// Runs the replica thread's main loop.
@@ -67,20 +73,22 @@ impl Standalone {
     fn take_turn(&self) -> Option<Duration> {
         let mut turn = self.turn.lock();
         let turn = turn.as_mut().filter(|turn| !turn.is_last())?;
-        turn.take();
+        turn.take(true);
         (!turn.is_last()).then(|| turn.runner.timeout())
     }
 
     /// Runs one turn on the calling thread if the loop is free and replay is complete; otherwise wakes the replica
-    /// thread.
-    pub(super) fn help(&self) {
+    /// thread. `may_write` says whether the caller has time for a WAL write.
+    pub(super) fn help(&self, may_write: bool) {
         if self.shared.is_current.load(Ordering::Acquire)
             && let Some(mut turn) = self.turn.try_lock()
             && let Some(turn) = turn.as_mut().filter(|turn| !turn.is_last())
         {
-            turn.take();
-            // With nothing in flight, the replica thread's sleep deadline is still valid.
-            if !turn.is_last() && turn.runner.is_idle() && !turn.runner.timeout().is_zero() {
+            turn.take(may_write);
+            // The replica thread can sleep on if nothing is in flight, or if a writer thread will run the next turn.
+            let runner = &turn.runner;
+            let needs_no_timer = (runner.is_idle() || runner.wal_writers.is_busy()) && runner.node.pause().is_none();
+            if !turn.is_last() && needs_no_timer && !runner.timeout().is_zero() {
                 return;
             }
         }

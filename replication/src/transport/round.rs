@@ -12,6 +12,7 @@ use super::negotiation::Applicant;
 use super::peer::{Peer, reject_connection};
 use super::stream::Stream;
 use super::{LISTENER, Transport, TransportError, WAKER, agreement};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,13 @@ impl Transport {
     /// # Errors
     /// Polling the sockets failed.
     pub fn poll(&mut self, timeout: Duration, events: &mut Vec<TransportEvent>) -> Result<(), TransportError> {
-        let timeout = self.time_to_wait(timeout, Instant::now());
+        let mut timeout = self.time_to_wait(timeout, Instant::now());
+        // epoll rounds up to whole milliseconds, so a shorter time is spent waiting for its descriptor.
+        if !timeout.is_zero() && timeout < Duration::from_millis(1) {
+            let time = Timespec { tv_sec: 0, tv_nsec: std::mem::take(&mut timeout).subsec_nanos().into() };
+            // An interruption only ends the wait early.
+            let _ = rustix::event::poll(&mut [PollFd::new(self.poll.registry(), PollFlags::IN)], Some(&time));
+        }
         match self.poll.poll(&mut self.ready, Some(timeout)) {
             Ok(()) => self.mark(),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}

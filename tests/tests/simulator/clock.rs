@@ -11,8 +11,8 @@ pub const START_MS: u64 = 1_700_000_000_000;
 /// A clock that its machine reads and the simulator sets.
 #[derive(Debug, Clone, Default)]
 pub struct WallClock {
-    /// Virtual milliseconds, which all machines share.
-    now_ms: Arc<AtomicU64>,
+    /// Virtual microseconds, which all machines share.
+    now_us: Arc<AtomicU64>,
     /// This machine's skew from the virtual time.
     ahead_ms: Arc<AtomicI64>,
 }
@@ -20,12 +20,12 @@ pub struct WallClock {
 impl WallClock {
     /// Returns a clock for another machine, sharing the same virtual time.
     pub fn beside(&self) -> WallClock {
-        WallClock { now_ms: Arc::clone(&self.now_ms), ..WallClock::default() }
+        WallClock { now_us: Arc::clone(&self.now_us), ..WallClock::default() }
     }
 
     /// Sets the virtual time.
-    pub fn set_ms(&self, now_ms: u64) {
-        self.now_ms.store(now_ms, Ordering::Relaxed);
+    pub fn set_us(&self, now_us: u64) {
+        self.now_us.store(now_us, Ordering::Relaxed);
     }
 
     /// Sets this machine's skew; negative values put it behind.
@@ -36,11 +36,11 @@ impl WallClock {
 
 impl Clock for WallClock {
     fn now_ms(&self) -> u64 {
-        let now_ms = START_MS + self.now_ms.load(Ordering::Relaxed);
+        let now_ms = START_MS + self.now_us.load(Ordering::Relaxed) / 1000;
         now_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
     }
 
     fn elapsed(&self) -> Duration {
-        Duration::from_millis(self.now_ms.load(Ordering::Relaxed))
+        Duration::from_micros(self.now_us.load(Ordering::Relaxed))
     }
 }

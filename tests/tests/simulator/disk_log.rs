@@ -1,9 +1,8 @@
 //! The checkers' view of a machine's durable WAL. It is read from the disk, independently of the node.
 
 use crate::checkers::o1;
-use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
-use skink_engine::wal::{Frame, FrameKind, LogFiles, LogScan, scan};
+use skink_engine::wal::{Frame, FrameKind, LogScan};
 use skink_replication::paxos::{Ballot, Entry, OrderingFrame, StopSign};
 use skink_replication::types::header::BatchId;
 use std::collections::{BTreeMap, VecDeque};
@@ -55,7 +54,7 @@ pub struct DiskLog {
     end: LogPosition,
     /// A position just after the start of the last ordering frame.
     pub after_last_frame: LogPosition,
-    /// All data before this position has been followed by another write.
+    /// Later writes prove that all data before this position was durable.
     followed: LogPosition,
     /// The newest checkpoint, and the promise in its manifest.
     pub checkpoint: Instance,
@@ -81,13 +80,10 @@ impl DiskLog {
         self.apply(&scan.frames, seen, source)
     }
 
-    /// Applies the frames written since the last call.
-    pub fn read_new_frames(&mut self, files: &LogFiles) -> Result<Result<(), String>, Fault> {
-        let found = scan(files, self.end, false)?;
-        if found.end > self.end {
-            self.followed = std::mem::replace(&mut self.end, found.end);
-        }
-        Ok(self.apply(&found.frames, LogPosition::ZERO, Source::Log))
+    /// Applies the result of a scan from the [end](DiskLog::end).
+    pub fn add_new_frames(&mut self, found: &LogScan) -> Result<(), String> {
+        (self.end, self.followed) = (found.end, self.followed.max(found.proven));
+        self.apply(&found.frames, LogPosition::ZERO, Source::Log)
     }
 
     /// Forgets the payloads before `start`, whose files may have been deleted.
@@ -158,7 +154,7 @@ impl DiskLog {
         self.payloads.get(id).copied()
     }
 
-    /// Returns the positions of payloads before the last write. Corruption in the last write looks like a torn write.
+    /// Returns the positions of the payloads that are proven durable. Corruption in the others looks like a torn write.
     pub fn followed_payloads(&self) -> Vec<LogPosition> {
         self.payloads.values().copied().filter(|position| *position < self.followed).collect()
     }

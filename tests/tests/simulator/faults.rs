@@ -1,7 +1,6 @@
 //! Fault injection for machines, disks and the network.
 
 use crate::plan::MS;
-use crate::process::Phase;
 use crate::rebuilds::Votes;
 use crate::world::{Next, World};
 use skink_engine::env::Disk;
@@ -94,17 +93,8 @@ impl World {
         for peer in 0..self.machines.len() {
             self.cut(at, peer, 20 * MS);
         }
-        let (torn_after, is_written) = (self.random.damage.below(3), self.random.damage.percent(30));
+        self.interrupt_writes(at);
         let machine = &mut self.machines[at];
-        if let Some(process) = &mut machine.process
-            && process.phase == Phase::Writing
-        {
-            // The in-flight WAL write is torn or completes, but is never acknowledged.
-            if !is_written {
-                machine.disk.set_faults(Faults { changes_until_power_cut: Some(torn_after), ..Faults::default() });
-            }
-            let _ = process.node.run(skink_replication::node::Step::Write, &|_| 0);
-        }
         machine.end_process();
         let then = machine.ignores_syncs_since.take_if(|_| end != End::Killed || !machine.disk.is_powered());
         if let Some(then) = then.filter(|_| end == End::Forgotten) {

@@ -1,6 +1,7 @@
 //! A simulated machine: its disk and clock, which survive restarts, and its process.
 
 use crate::campaign::Recoveries;
+use crate::checkers::o2;
 use crate::clock::WallClock;
 use crate::deliveries::Deliveries;
 use crate::disk_log::{DiskLog, NO_PROMISE, Source};
@@ -16,7 +17,7 @@ use skink_engine::env::sim::SimDisk;
 use skink_engine::env::sim::lost_syncs::DurableSnapshot;
 use skink_engine::env::{Disk, Environment};
 use skink_engine::error::Fault;
-use skink_engine::position::Instance;
+use skink_engine::position::{Instance, LogPosition};
 use skink_engine::version::ClusterVersion;
 use skink_engine::wal::{self, FrameKind, LogScan};
 use skink_replication::node::{FastForward, Membership, Node, OrderingMetadata};
@@ -87,6 +88,8 @@ pub struct Machine {
     pub ignores_syncs_since: Option<DurableSnapshot>,
     /// Recovery statistics of the processes that have ended.
     pub recoveries: Recoveries,
+    /// The starts that have dropped a write after a hole.
+    pub holes: u64,
     /// Whether the disk has lost synced writes.
     pub has_forgotten: bool,
     pub votes: Votes,
@@ -123,6 +126,7 @@ impl Machine {
             is_corrupt: false,
             ignores_syncs_since: None,
             recoveries: Recoveries::default(),
+            holes: 0,
             has_forgotten: false,
             votes: Votes::Intact,
             rebuilds: Rebuilds::default(),
@@ -165,18 +169,24 @@ impl Machine {
             engine.debt().set_unit(1 << 10);
         }
         let engine = Arc::new(engine);
-        let (before, last_frame) = ((self.log.promise, self.log.end()), self.log.after_last_frame);
+        let (promise, written_end) = (self.log.promise, opened.writer.durable());
+        self.holes += u64::from(opened.log.last_dropped.is_some());
         let facts = OrderingMetadata::decode(&opened.manifest.ordering).ok().flatten();
         let checkpoint = (engine.checkpoints().last_checkpoint(), facts.map_or(1, |facts| facts.configuration.id()));
         let start = engine.log_files().start()?;
         let is_intact = !self.has_forgotten && self.votes != Votes::Damaged;
+        if !self.has_forgotten {
+            // Damage may take seals, but no frame.
+            let end = if is_intact { self.log.end() } else { self.log.after_last_frame };
+            o2::check_end_kept(end, opened.log.end).map_err(StartError::Wrong)?;
+        }
         // Scan the WAL itself, even if the engine started from its sidecar index.
         let scan = match wal::scan(engine.log_files(), opened.manifest.log_position, false) {
             Err(fault) if fault.is_lost_data() && !is_intact => None,
             scan => Some(scan?),
         };
         if let Some(scan) = scan.as_ref().filter(|_| is_intact) {
-            check_wal_index(scan, &opened.log).map_err(StartError::Wrong)?;
+            check_wal_index(scan, &opened.log, written_end).map_err(StartError::Wrong)?;
         }
         if let Some(scan) = scan.filter(|scan| scan.end >= opened.log.end) {
             self.log.read(&scan, start, checkpoint, Source::Log).map_err(StartError::Wrong)?;
@@ -189,9 +199,7 @@ impl Machine {
         }
         self.checkpoint_changed(&engine)?;
         if !self.has_forgotten {
-            // Damage may take seals, but no frame.
-            let kept = if is_intact { before } else { (before.0, last_frame) };
-            crate::checkers::o2::check_kept(kept, &self.log).map_err(StartError::Wrong)?;
+            o2::check_promise_kept(promise, &self.log).map_err(StartError::Wrong)?;
         }
         let mut node = Node::start(Arc::clone(&engine), opened, &self.membership(plan), plan.node_options(self.index))?;
         if let Some((kind, workers)) = plan.parallel_executor(self.index) {
@@ -211,8 +219,8 @@ impl Machine {
         self.life += 1;
         self.verified = self.log.floor();
         let admission = plan.disk_size.map(|size| AdmissionState::new(&engine, size));
-        self.process =
-            Some(Process { admission, ..Process::new(engine, node, Deliveries::new(self.index, self.life)) });
+        let process = Process::new(engine, node, Deliveries::new(self.index, self.life));
+        self.process = Some(Process { admission, written_end, ..process });
         Ok(())
     }
 
@@ -259,8 +267,8 @@ impl Machine {
     }
 }
 
-/// Checks that the WAL's sidecar index matches the WAL.
-fn check_wal_index(log: &LogScan, noted: &LogScan) -> Result<(), String> {
+/// Checks that the WAL's sidecar index matches the WAL, which the start has extended to `end`.
+fn check_wal_index(log: &LogScan, noted: &LogScan, end: LogPosition) -> Result<(), String> {
     let ordering = |scan: &LogScan| -> Vec<_> {
         scan.frames
             .iter()
@@ -268,8 +276,8 @@ fn check_wal_index(log: &LogScan, noted: &LogScan) -> Result<(), String> {
             .cloned()
             .collect()
     };
-    if ordering(log) == ordering(noted) && log.end == noted.end {
+    if ordering(log) == ordering(noted) && log.end == end {
         return Ok(());
     }
-    Err(format!("OUTLINE: the WAL (end {}) differs from its sidecar index (end {})", log.end, noted.end))
+    Err(format!("OUTLINE: the WAL (end {}) differs from its sidecar index (end {})", log.end, end))
 }

@@ -78,6 +78,14 @@ pub struct Plan {
     pub retention: Option<Duration>,
     /// Whether the operator upgrades the machines to the next release, and tries to finalize that.
     pub upgrades: bool,
+    /// The cluster version at the start.
+    pub version: ClusterVersion,
+    /// The least and the most time that a WAL write usually takes. Unless they are equal, a few take much longer.
+    pub write_time: (u64, u64),
+    /// The percentage of WAL writes that a node's own thread performs, if no other is in flight.
+    pub own_writes_percent: u64,
+    /// The percentage of released reads that execute up to 3 ms later, as on a busy IO thread.
+    pub late_reads_percent: u64,
     pub gate: Gate,
     pub rules: Rules,
     pub bug: Option<InjectedBug>,
@@ -141,6 +149,10 @@ impl Plan {
             queues: seed % 29 % 2 == 1 && is_usual && !flushes && !collections || is_about_jobs,
             retention: (seed % 23 == 2 && is_usual && !loses_syncs).then_some(RETENTION),
             upgrades: seed % 7 < 3 && is_usual,
+            version: FIRST_VERSION,
+            write_time: if seed % 37 % 3 == 1 { (MS / 2, 3 * MS) } else { (80, 500) },
+            own_writes_percent: [95, 0, 50][(seed % 37 % 3) as usize],
+            late_reads_percent: 30,
             gate: if seed % 5 < 2 { Gate::Strict } else { Gate::Eager },
             rules,
             bug,
@@ -173,7 +185,7 @@ impl Plan {
             log_file_len: 256 << 10,
             max_value_len: MAX_VALUE_LEN,
             identity: Some(Identity { cluster: 1 + self.shard.unwrap_or(0) as u64, seed: self.seed }),
-            version: FIRST_VERSION,
+            version: self.version,
             is_shard: self.shard == Some(1),
         }
     }

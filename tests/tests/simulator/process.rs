@@ -9,8 +9,8 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Notifications};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
-use skink_engine::position::Instance;
-use skink_engine::wal::WatermarkWriter;
+use skink_engine::position::{Instance, LogPosition};
+use skink_engine::wal::{CompletedWrite, PendingWrite, WatermarkWriter};
 use skink_replication::batch::BatchEncoder;
 use skink_replication::batch::round::{Caller, SubmissionReply};
 use skink_replication::node::{Node, ReadBatch};
@@ -19,6 +19,7 @@ use skink_replication::runtime::CheckpointReply;
 use skink_replication::types::wire::WireVersion;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Number of proxies per process for ordinary clients, numbered from 1.
 pub const PROXIES: u16 = 3;
@@ -75,7 +76,7 @@ pub enum Job {
 pub enum Phase {
     /// Waiting for work.
     Ready,
-    /// Writing the WAL, between the start and the end of a cycle.
+    /// Waiting for a WAL write, between the start and the end of a cycle.
     Writing,
 }
 
@@ -93,6 +94,14 @@ pub struct Process {
     pub node: Node,
     pub watermark: WatermarkWriter,
     pub phase: Phase,
+    /// The WAL writes in flight, by their positions, with the times at which they began.
+    pub writes: BTreeMap<LogPosition, (PendingWrite, u64)>,
+    /// The writes that the node has not heard of yet, with their durations.
+    pub completed: Vec<(CompletedWrite, Duration)>,
+    /// No write of this process, and none that its start has found, reaches beyond this position.
+    pub written_end: LogPosition,
+    /// When the node's thread is next woken to start a write.
+    pub resumes_at: u64,
     pub inputs: Vec<Input>,
     pub is_tick_due: bool,
     pub is_wake_planned: bool,
@@ -141,6 +150,10 @@ impl Process {
             engine,
             node,
             phase: Phase::Ready,
+            writes: BTreeMap::new(),
+            completed: Vec::new(),
+            written_end: LogPosition::ZERO,
+            resumes_at: 0,
             inputs: Vec::new(),
             is_tick_due: false,
             is_wake_planned: false,
@@ -171,6 +184,10 @@ impl Process {
         let has_clients = |proxy: &Proxy| !proxy.writes.is_empty() || !proxy.reads.is_empty();
         // The proxy for job queues is often full, and would keep the node spinning. It waits for the next cycle.
         let proxies = &self.proxies[..usize::from(PROXIES)];
-        self.node.has_work() || !self.inputs.is_empty() || self.is_tick_due || proxies.iter().any(has_clients)
+        self.node.has_work()
+            || !self.inputs.is_empty()
+            || !self.completed.is_empty()
+            || self.is_tick_due
+            || proxies.iter().any(has_clients)
     }
 }

@@ -67,7 +67,7 @@ impl World {
         for operation in told {
             match &result {
                 Err(_) => self.refused(operation),
-                Ok(view) if !view.is_immediate() && self.random.timing.percent(30) => {
+                Ok(view) if !view.is_immediate() && self.random.timing.percent(self.plan.late_reads_percent) => {
                     let delay = self.random.timing.between(0, 3 * MS);
                     self.plan_in(delay, Next::Read { at, life, operation, view: view.clone() });
                 }

@@ -114,9 +114,9 @@ impl Reference {
         Reference {
             chosen: Vec::new(),
             configurations: vec![plan.configuration()],
-            settings: vec![(Instance::ZERO, settings_of(&initial_state(plan)))],
-            model: Model::at(FIRST_VERSION),
-            mirror: (plan.notifications || plan.disk_size.is_some()).then(|| MapState::at(FIRST_VERSION)),
+            settings: vec![(Instance::ZERO, Settings { version: plan.version, ..settings_of(&initial_state(plan)) })],
+            model: Model::at(plan.version),
+            mirror: (plan.notifications || plan.disk_size.is_some()).then(|| MapState::at(plan.version)),
             shard: plan.shard.map(|_| ShardLog::new(plan)),
             time_ms: 0,
             once: Once::default(),

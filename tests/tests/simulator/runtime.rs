@@ -2,7 +2,7 @@
 //! outputs.
 //!
 //! ```text
-//! queued inputs, tick -> node -> each step of the node's cycle, with latency before the WAL write -> send, answer
+//! queued inputs, tick -> node -> each step of the node's cycle -> WAL writes, send, answer
 //! ```
 
 use crate::injected_bugs::InjectedBug;
@@ -93,20 +93,21 @@ impl World {
         if let Err(fault) = self.gather(at) {
             return self.failed(at, &fault);
         }
+        // A standalone server has answered the reads already.
+        self.hear_all()?;
         self.run_steps(at, Step::Begin)
     }
 
-    /// Runs the node's cycle from `first` on. Time passes before the WAL write, so the cycle is interrupted there.
-    fn run_steps(&mut self, at: usize, first: Step) -> Result<(), String> {
-        let (life, mut next, mut has_write) = (self.machines[at].life, Some(first), false);
+    /// Runs the node's cycle from `first` on. It is interrupted if it must wait for a WAL write.
+    pub fn run_steps(&mut self, at: usize, first: Step) -> Result<(), String> {
+        let (life, mut next) = (self.machines[at].life, Some(first));
         while let Some(step) = next.filter(|_| self.machines[at].life == life) {
-            if step == Step::Write && first != Step::Write {
-                let duration = if has_write { self.write_duration(at) } else { 5 };
-                self.plan_in(duration, Next::Written { at, life });
-                return Ok(());
+            match if step == Step::Write { self.start_writes(at) } else { Ok(true) } {
+                Ok(true) => {}
+                Ok(false) => return Ok(()),
+                Err(fault) => return self.failed(at, &fault),
             }
             let (Some(process), network) = (&mut self.machines[at].process, &self.network) else { return Ok(()) };
-            process.phase = if first == Step::Write { Phase::Ready } else { Phase::Writing };
             let link_capacity =
                 |peer| DONATION_BACKLOG.saturating_sub(network.backlog(at, index(peer), Channel::Payload));
             next = match process.node.run(step, &link_capacity) {
@@ -116,38 +117,28 @@ impl World {
             if let Some(admission) = &process.admission {
                 admission.control.set_executed(process.node.settled());
             }
-            has_write |= step == Step::Begin && process.node.has_work();
-            let checked = match step {
-                Step::AnswerDecided | Step::End => self.look_at_state(at)?,
-                Step::Write => self.look_at_log(at)?,
-                Step::Begin | Step::Vote | Step::Donate => Ok(()),
-            };
-            if let Err(fault) = checked {
+            if matches!(step, Step::AnswerDecided | Step::End)
+                && let Err(fault) = self.look_at_state(at)?
+            {
                 return self.failed(at, &fault);
             }
             self.perform(at)?;
         }
-        if self.machines[at].life == life && self.machines[at].process.as_ref().is_some_and(|it| it.has_work()) {
-            self.wake(at);
+        if self.machines[at].life == life {
+            self.plan_next_cycle(at, life);
         }
         Ok(())
     }
 
-    fn write_duration(&mut self, at: usize) -> u64 {
-        let usual = if self.random.timing.percent(8) {
-            self.random.timing.between(MS, 10 * MS)
-        } else {
-            self.random.timing.between(80, 500)
-        };
-        let machine = &mut self.machines[at];
-        let duration = usual.max(machine.slow_until.saturating_sub(self.now));
-        let Some(process) = machine.process.as_mut().filter(|it| it.node.unwritten_bytes() > 0) else {
-            return duration;
-        };
-        process
-            .node
-            .on_wal_write(process.node.unwritten_bytes(), Duration::from_micros(duration + machine.write_delay));
-        duration + machine.write_delay
+    fn plan_next_cycle(&mut self, at: usize, life: u64) {
+        let Some(process) = &mut self.machines[at].process else { return };
+        if process.has_work() {
+            self.wake(at);
+        } else if let Some(pause) = process.node.pause().map(|pause| pause.as_micros() as u64)
+            && std::mem::replace(&mut process.resumes_at, self.now + pause) != self.now + pause
+        {
+            self.plan_in(pause, Next::Resume { at, life });
+        }
     }
 
     fn gather(&mut self, at: usize) -> Result<(), Fault> {
@@ -158,6 +149,7 @@ impl World {
         if process.gathered_at.replace(self.now).is_some_and(|before| self.now - before >= STALL_THRESHOLD) {
             process.node.on_thread_stall();
         }
+        process.report_writes()?;
         let inputs = std::mem::take(&mut process.inputs);
         for input in inputs {
             let node = &mut process.node;
@@ -230,17 +222,6 @@ impl World {
         Ok(())
     }
 
-    /// Writes the WAL and ends the cycle.
-    pub fn end_cycle(&mut self, at: usize) -> Result<(), String> {
-        let (life, now) = (self.machines[at].life, self.now);
-        if self.machines[at].slow_until > now || self.machines[at].paused_until > now {
-            let until = self.machines[at].slow_until.max(self.machines[at].paused_until);
-            self.plan_in(until - now, Next::Written { at, life });
-            return Ok(());
-        }
-        self.run_steps(at, Step::Write)
-    }
-
     /// Performs the node's outputs in order. The process may crash between any two of them.
     pub fn perform(&mut self, at: usize) -> Result<(), String> {
         let life = self.machines[at].life;
@@ -256,9 +237,7 @@ impl World {
             if self.machines[at].life != life {
                 return Ok(());
             }
-            for told in self.take_told() {
-                self.hear(told)?;
-            }
+            self.hear_all()?;
         }
         Ok(())
     }
@@ -356,6 +335,10 @@ impl World {
             process.inputs.push(input);
             self.wake(at);
         }
+    }
+
+    fn hear_all(&mut self) -> Result<(), String> {
+        self.take_told().into_iter().try_for_each(|told| self.hear(told))
     }
 
     fn hear(&mut self, told: Told) -> Result<(), String> {

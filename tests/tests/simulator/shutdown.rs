@@ -29,7 +29,7 @@ impl World {
             self.plan_in(MS / 10, Next::Stop { at, life });
             return Ok(());
         };
-        if let Err(fault) = process.node.seal_wal() {
+        if let Err(fault) = process.seal_wal(self.now) {
             return self.failed(at, &fault);
         }
         if let Some(cut) = process.node.last_cut() {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use skink_engine::command::{Command, Context, Put, PutMode};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
-use skink_engine::wal::BodyReader;
+use skink_engine::wal::{BodyReader, scan};
 use skink_replication::node::message::{PeerMessage, SegmentCopy};
 use skink_replication::paxos::{Message, ReplicaId};
 use skink_replication::types::wire::WireVersion;
@@ -69,10 +69,14 @@ impl World {
     pub fn look_at_log(&mut self, at: usize) -> Result<Result<(), Fault>, String> {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(Ok(())) };
-        match machine.log.read_new_frames(process.engine.log_files()) {
-            Ok(checked) => checked.map(Ok),
-            Err(fault) => Ok(Err(fault)),
+        let found = match scan(process.engine.log_files(), machine.log.end(), false) {
+            Ok(found) => found,
+            Err(fault) => return Ok(Err(fault)),
+        };
+        if let Some(frame) = found.frames.iter().find(|frame| frame.position >= process.written_end) {
+            return Err(format!("DROPPED: the WAL of {at} has a write at {} again", frame.position));
         }
+        machine.log.add_new_frames(&found).map(Ok)
     }
 
     /// Checks an outgoing message.

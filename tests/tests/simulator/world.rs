@@ -21,6 +21,7 @@ use crate::trace_hash::TraceHash;
 use crate::upgrade::Upgrade;
 use bytes::Bytes;
 use skink_engine::engine::PinnedCut;
+use skink_engine::position::LogPosition;
 use skink_replication::batch::round::CallOutcome;
 use skink_replication::batch::{BatchOutcome, Refusal};
 use skink_replication::node::{ReadView, ReadyReads};
@@ -35,7 +36,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 pub enum Next {
     Tick { at: usize, life: u64 },
     Wake { at: usize, life: u64 },
-    Written { at: usize, life: u64 },
+    Resume { at: usize, life: u64 },
+    Written { at: usize, life: u64, start: LogPosition },
     Background { at: usize, life: u64 },
     Maintain { at: usize, life: u64 },
     Connect(usize, usize),
@@ -252,14 +254,18 @@ impl World {
 
     /// Runs for `ms` milliseconds of virtual time.
     pub fn run_for(&mut self, ms: u64) -> Result<(), String> {
-        let end = self.now + ms * MS;
+        self.run_until(self.now + ms * MS)
+    }
+
+    /// Runs until the virtual time `end`.
+    pub fn run_until(&mut self, end: u64) -> Result<(), String> {
         while let Some(Reverse((at, count))) = self.agenda.peek().copied() {
             if at > end {
                 break;
             }
             self.agenda.pop();
             self.now = at;
-            self.clock.set_ms(at / MS);
+            self.clock.set_us(at);
             if let Some(next) = self.nexts.remove(&count) {
                 self.note(|| format!("{next:?}"));
                 self.hash.add((at, count));
@@ -280,7 +286,11 @@ impl World {
         match next {
             Next::Tick { at, life } if self.is_alive(at, life) => self.tick(at),
             Next::Wake { at, life } if self.is_alive(at, life) => self.begin_cycle(at),
-            Next::Written { at, life } if self.is_alive(at, life) => self.end_cycle(at),
+            Next::Resume { at, life } if self.is_alive(at, life) => {
+                self.wake(at);
+                Ok(())
+            }
+            Next::Written { at, life, start } if self.is_alive(at, life) => self.complete_write(at, start),
             Next::Background { at, life } if self.is_alive(at, life) => self.background(at),
             Next::Maintain { at, life } if self.is_alive(at, life) => self.maintain(at),
             Next::Connected { at, life, peer, session } if self.is_alive(at, life) => {
@@ -313,6 +323,7 @@ impl World {
             | Next::Part { .. }
             | Next::Tick { .. }
             | Next::Wake { .. }
+            | Next::Resume { .. }
             | Next::Written { .. }
             | Next::Background { .. }
             | Next::Maintain { .. }

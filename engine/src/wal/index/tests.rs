@@ -224,7 +224,9 @@ fn tail_reaches_back_past_processes_that_wrote_no_frame() {
     let (environment, disk, mut writer) = begin();
     (0..40).for_each(|number| write(&mut writer, number));
     for _ in 0..2 {
-        restart(&environment, &disk).reserve(0).unwrap();
+        let mut writer = restart(&environment, &disk);
+        writer.reserve(0).unwrap();
+        writer.flush().unwrap();
         let tail = LogScan::of_tail(&files(&environment), first(), 5).expect("the whole WAL would be scanned");
         let numbers: Vec<u8> = tail.frames.iter().filter_map(|frame| frame.body.first().copied()).collect();
         assert!(numbers.len() < 5 && numbers.ends_with(&[38, 39]), "{numbers:?}");

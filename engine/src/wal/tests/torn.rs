@@ -154,15 +154,16 @@ fn recovered_unsynced_write_survives_next_power_cut() {
         log.disk.set_faults(Faults { syncs_until_failure: Some(syncs), ..Faults::default() });
         loop {
             let body = vec![2; random.random_range(1..30_000)];
-            // A full file is ended first. If that fails, the body was not appended.
-            let is_appended = log.writer.append(FrameKind::Payload, &[&body]).is_ok();
-            let is_written = is_appended && log.writer.flush().is_ok();
-            if is_appended {
+            let Ok(position) = log.writer.append(FrameKind::Payload, &[&body]) else { break };
+            let is_written = log.writer.flush().is_ok();
+            // A full file is ended first. If that fails, the body is not written.
+            let is_submitted = log.writer.submitted() > position;
+            if is_submitted {
                 let frames = vec![(FrameKind::Payload, body)];
                 log.writes.push(super::Write { start: first(), end: first(), frames });
             }
             if !is_written {
-                ended_files += usize::from(!is_appended);
+                ended_files += usize::from(!is_submitted);
                 break;
             }
         }

@@ -106,10 +106,10 @@ impl Replica {
         let mut acknowledged = Vec::new();
         for batch in batches {
             let payload = postcard::to_vec(&batch.commands).unwrap();
-            let before = self.writer.durable();
             // A header takes less than 40 bytes.
             let room = self.writer.reserve((payload.len() + 40 + 2 * MAX_FRAME_OVERHEAD) as u64);
-            if self.writer.durable() != before {
+            if self.writer.has_closed_write() {
+                self.writer.flush()?;
                 acknowledged.extend(oracle.acknowledge());
             }
             let appended = room.and_then(|()| self.append(&batch, &payload));
@@ -156,7 +156,7 @@ impl Replica {
 
     pub fn seal(&mut self) -> Result<(), Fault> {
         tolerate_full(self.writer.seal().map(|_| ()))?;
-        if self.writer.pending() == 0 {
+        if self.writer.buffered_bytes() == 0 {
             self.last_write = None;
         }
         Ok(())

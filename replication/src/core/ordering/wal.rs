@@ -4,20 +4,30 @@
 //! Until it is written, the node is stalled.
 //!
 //! A *cycle* here is a numbered group of Paxos changes, and its *ordering frame* is their record in the WAL. A *seal*
-//! is an empty record which shows that the write before it was complete. `append_payload` and `append_frame` only
-//! buffer, and `write` makes the buffer durable. A recovering replica may *defer* a long frame, so that encoding it
-//! does not delay the first answers.
+//! is an empty record which shows that the writes before it were complete. `append_payload` and `append_frame` only
+//! buffer. `submit` hands out a write, and `complete` tells which cycles have become durable. A recovering replica may
+//! *defer* a long frame, so that encoding it does not delay the first answers.
 
+mod overlap;
+
+use crate::constants::sizes::WAL_BUFFER_BYTES;
+use crate::constants::timeouts::WAL_TIME_PER_MIB;
+use crate::core::context::Context;
 use crate::paxos::{CycleNumber, Needed, OrderingFrame};
+use overlap::Overlap;
 use skink_engine::env::BLOCK;
 use skink_engine::error::Fault;
 use skink_engine::position::LogPosition;
-use skink_engine::wal::{FrameKind, LogScan, LogWriter};
+use skink_engine::wal::{CompletedWrite, FrameKind, LogScan, LogWriter, PendingWrite};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The WAL of a node.
 pub(crate) struct Wal {
     writer: LogWriter,
+    overlap: Overlap,
+    /// When each write in flight was submitted, on the monotonic clock, oldest first.
+    submitted_at: VecDeque<Duration>,
     /// For each cycle since startup, the start of the write that holds its frame.
     cycles: VecDeque<(CycleNumber, LogPosition)>,
     /// Start positions of writes, ascending.
@@ -38,7 +48,7 @@ pub(crate) struct Wal {
     /// Bytes of ordering frames since the last cut.
     frame_bytes: u64,
     writes_done: u64,
-    /// Ticks for which unwritten data has been pending.
+    /// Ticks for which frames have waited for a write to start.
     waited: u64,
     /// Ticks since the last write; `None` if a seal follows it.
     unsealed: Option<u64>,
@@ -64,6 +74,8 @@ impl Wal {
     ) -> Wal {
         Wal {
             writer,
+            overlap: Overlap::default(),
+            submitted_at: VecDeque::new(),
             cycles: VecDeque::new(),
             writes: VecDeque::new(),
             earlier_start,
@@ -88,7 +100,7 @@ impl Wal {
         self.frame_bytes = frame_bytes(scan);
     }
 
-    /// Performs the initial write of this run early, so that the first frame need not wait for it.
+    /// Makes the initial write of this run due early, so that the first frame need not wait for it.
     pub(crate) fn begin(&mut self) -> Result<(), Fault> {
         match self.writer.reserve(0) {
             Err(fault) if fault.is_transient() => Ok(()),
@@ -182,35 +194,82 @@ impl Wal {
         position < self.writer.durable()
     }
 
-    /// Returns whether there are frames to write.
-    pub(crate) fn has_work(&self) -> bool {
-        self.appended > self.durable || self.defers()
+    /// Returns whether all appended frames are durable.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.appended == self.durable && !self.defers()
     }
 
-    /// Returns for how many ticks the unwritten frames have waited.
+    /// Returns whether anything waits for a write to start. A payload does not until its cycle's frame follows.
+    pub(crate) fn has_unsubmitted(&self) -> bool {
+        self.defers()
+            || self.writer.has_closed_write()
+            || self.cycles.back().is_some_and(|(_, write)| *write >= self.writer.submitted())
+    }
+
+    /// Returns for how many ticks frames have waited for a write to start.
     pub(crate) fn waited(&self) -> u64 {
         self.waited
     }
 
-    /// Returns the number of buffered bytes.
-    pub(crate) fn gathered(&self) -> usize {
-        self.writer.pending()
+    /// Returns the bytes that are not durable yet.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.writer.buffered_bytes()
     }
 
-    /// Writes the buffered records durably. Returns the newly durable cycle, or `None` if there was nothing to write.
-    pub(crate) fn write(&mut self) -> Result<Option<CycleNumber>, Fault> {
+    /// Returns whether a write has been submitted and is not durable yet.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writer.in_flight() > 0
+    }
+
+    /// Returns whether the disk is so far behind that nothing more should be appended until a write completes.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.is_writing() && self.buffered_bytes() > WAL_BUFFER_BYTES
+    }
+
+    /// Returns the age of the oldest write in flight, and the age that the size of those writes explains.
+    pub(crate) fn oldest_write(&self, cx: &Context) -> Option<(Duration, Duration)> {
+        let age = self.submitted_at.front().map(|submitted_at| cx.elapsed().saturating_sub(*submitted_at))?;
+        Some((age, WAL_TIME_PER_MIB * (self.writer.submitted().since(self.writer.durable()) >> 20) as u32))
+    }
+
+    /// Returns how soon the next write may start, or `None` if none waits or one in flight must complete first.
+    pub(crate) fn time_to_write(&self, cx: &Context, has_followers: impl FnOnce() -> bool) -> Option<Duration> {
+        if !self.has_unsubmitted() {
+            return None;
+        }
+        if !self.is_writing() {
+            return Some(Duration::ZERO);
+        }
+        let start = self.overlap.next_start(self.writer.in_flight(), has_followers())?;
+        self.writer.can_submit(cx.engine.decided_version()).then(|| start.saturating_sub(cx.elapsed()))
+    }
+
+    /// Submits the next write, regardless of the [time](Wal::time_to_write).
+    pub(crate) fn submit(&mut self, cx: &Context) -> Result<Option<PendingWrite>, Fault> {
         if self.defers() {
             self.append_deferred()?;
         }
-        if !self.has_work() {
-            return Ok(None);
+        let Some(write) = self.writer.submit(cx.engine.decided_version()) else { return Ok(None) };
+        let now = cx.elapsed();
+        self.overlap.on_start(now);
+        self.submitted_at.push_back(now);
+        if !self.has_unsubmitted() {
+            self.waited = 0;
         }
-        self.writer.flush()?;
-        self.durable = self.appended;
-        self.writes_done += 1;
-        self.waited = 0;
-        self.unsealed = Some(0);
-        Ok(Some(self.durable))
+        Ok(Some(write))
+    }
+
+    /// Takes the outcome of a write, and the time that it has taken. Returns the newly durable cycle, if there is one.
+    pub(crate) fn complete(&mut self, write: CompletedWrite, duration: Duration) -> Result<Option<CycleNumber>, Fault> {
+        let summary = write.summary();
+        self.writer.complete(write)?;
+        self.submitted_at.drain(..self.submitted_at.len() - self.writer.in_flight());
+        self.overlap.on_completion(duration, summary.overlaps);
+        if summary.has_records {
+            (self.writes_done, self.unsealed) = (self.writes_done + 1, Some(0));
+        }
+        let last = self.cycles.iter().rev().find(|(_, write)| self.is_written(*write)).map(|(cycle, _)| *cycle);
+        Ok(last.filter(|cycle| *cycle > self.durable).inspect(|cycle| self.durable = *cycle))
     }
 
     /// Returns the position at which a scan must start to cover everything in `needed`.
@@ -224,7 +283,8 @@ impl Wal {
             Err(_) => self.earlier_start,
         };
         let payload = needed.payload.map(|position| self.write_of(position));
-        payload.map_or(frame, |payload| payload.min(frame))
+        // A new configuration needs no earlier frame, so it takes even one in flight for durable. A crash may drop that.
+        payload.map_or(frame, |payload| payload.min(frame)).min(self.writer.durable())
     }
 
     /// Returns whether this run has appended a frame. Until then, no cut can trim the WAL.
@@ -273,7 +333,7 @@ impl Wal {
 
     /// Returns whether nothing has been written for a few ticks and nothing is pending.
     pub(crate) fn is_idle(&self) -> bool {
-        self.unsealed.is_none_or(|ticks| ticks + 1 >= IDLE) && !self.is_blocked() && !self.has_work()
+        self.unsealed.is_none_or(|ticks| ticks + 1 >= IDLE) && !self.is_blocked() && self.is_durable()
     }
 
     /// Returns whether a frame without entries fits on the disk. A frame that does not fit would stall the replica.
@@ -288,17 +348,17 @@ impl Wal {
     /// write.
     pub(crate) fn tick(&mut self) -> Result<(), Fault> {
         self.append_blocked()?;
-        self.waited = if self.has_work() { self.waited + 1 } else { 0 };
+        self.waited = if self.has_unsubmitted() { self.waited + 1 } else { 0 };
         self.unsealed = self.unsealed.map(|ticks| ticks + 1);
-        if self.unsealed < Some(IDLE) || self.has_work() { Ok(()) } else { self.seal() }
+        if self.unsealed < Some(IDLE) { Ok(()) } else { self.seal() }
     }
 
-    /// Seals the durable part of the WAL, unless it is already sealed or the disk is full.
+    /// Appends a seal, unless the WAL has one at its end, is not all durable yet, or the disk is full.
     pub(crate) fn seal(&mut self) -> Result<(), Fault> {
-        if self.unsealed.is_none() || self.is_blocked() {
+        if self.unsealed.is_none() || self.is_blocked() || !self.is_durable() {
             return Ok(());
         }
-        match self.writer.seal() {
+        match self.writer.append_seal() {
             Err(fault) if fault.is_transient() => return Ok(()),
             result => result?,
         };

@@ -20,7 +20,7 @@ use crate::batch::round::{CallOutcome, Owner};
 use crate::cluster::metadata::LogSummary;
 use crate::cluster::starts::StartReport;
 use crate::cluster::status::ReplicaStatus;
-use crate::paxos::{Ballot, Envelope, MembershipChange, ReplicaId, Request};
+use crate::paxos::{Ballot, Envelope, MembershipChange, Message, ReplicaId, Request};
 use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::encoding::extend;
@@ -305,6 +305,16 @@ struct ChunkHead {
 }
 
 impl PeerMessage {
+    /// Returns whether the message only brings batches or decisions to a follower.
+    pub(crate) fn only_extends_log(&self) -> bool {
+        match self {
+            PeerMessage::Order(envelope) => {
+                matches!(envelope.message, Message::AcceptDecide { .. } | Message::Decide { .. })
+            }
+            message => matches!(message, PeerMessage::Payload { .. }),
+        }
+    }
+
     /// Encodes the message for a session of this version, as a head and a body so that a large body is not copied.
     pub fn encode(&self, version: WireVersion) -> (Vec<u8>, Bytes) {
         let head = |kind| vec![version.get(), kind];

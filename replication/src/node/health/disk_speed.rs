@@ -78,6 +78,12 @@ impl DiskSpeed {
         (faster.len() >= core.configuration().majority()).then_some(faster)
     }
 
+    /// Returns the other members whose disks are much slower than those of a quorum.
+    pub(crate) fn slow_members(&self, core: &Core) -> Vec<ReplicaId> {
+        let is_slow = |member: &ReplicaId| *member != core.cx.id && self.faster_quorum(core, *member).is_some();
+        core.configuration().members().iter().copied().filter(is_slow).collect()
+    }
+
     /// Describes this replica's disk, if it is slow.
     pub(crate) fn problem(&self, core: &Core) -> Option<String> {
         let faster = self.faster_quorum(core, core.cx.id)?;

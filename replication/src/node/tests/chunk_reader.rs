@@ -113,6 +113,6 @@ fn chunk_for_departed_replica_is_discarded() {
         node.serve_handoffs().unwrap();
     }
     // One chunk may belong to the new cut.
-    assert!(node.core.cx.outputs().len() < begun, "{} of {begun} are sent", node.core.cx.outputs().len());
+    assert!(node.core.cx.outbox.outputs().len() < begun, "{} of {begun} are sent", node.core.cx.outbox.outputs().len());
     finish(&mut cluster);
 }

@@ -98,6 +98,16 @@ pub(super) fn id(number: u8) -> ReplicaId {
     ReplicaId::new(number).unwrap()
 }
 
+/// Performs the WAL writes that are due, and returns whether there were any.
+pub(super) fn write_wal(node: &mut Node) -> Result<bool, Fault> {
+    let mut has_written = false;
+    while let Some(write) = node.take_write()? {
+        node.on_written(write.perform(), Duration::ZERO)?;
+        has_written = true;
+    }
+    Ok(has_written)
+}
+
 fn options() -> NodeOptions {
     NodeOptions {
         order: paxos::Options::default(),
@@ -357,11 +367,14 @@ impl Cluster {
         };
         let mut next = Some(Step::Begin);
         while let Some(step) = next {
-            next = match self.node(own.get()).run(step, &|_| 1 << 20) {
-                Ok(next) => next,
+            let node = self.node(own.get());
+            let written = if step == Step::Write { write_wal(node) } else { Ok(false) };
+            let has_written;
+            (has_written, next) = match written.and_then(|written| Ok((written, node.run(step, &|_| 1 << 20)?))) {
+                Ok(result) => result,
                 Err(fault) => return self.is_stopped_by(own, Err(fault)),
             };
-            has_moved |= self.take(own) && step != Step::Begin || step == Step::Vote;
+            has_moved |= self.take(own) && step != Step::Begin || has_written;
             if !self.runs(own.get()) {
                 return true;
             }

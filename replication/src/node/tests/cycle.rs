@@ -1,6 +1,6 @@
 //! Which work happens before a cycle's WAL write, and which after it.
 
-use super::cluster::{Cluster, id};
+use super::cluster::{Cluster, id, write_wal};
 use skink_engine::command::{Command, MAX_KEY_LEN, Put, PutMode};
 
 /// Returns an idle cluster and its leader.
@@ -24,7 +24,7 @@ fn run_up_to_the_write(cluster: &mut Cluster, number: u8) {
     cluster.node(number).begin_cycle().unwrap();
     cluster.node(number).answer_decided().unwrap();
     cluster.take(id(number));
-    assert!(cluster.node(number).core.ordering.wal.has_work());
+    assert!(cluster.node(number).core.ordering.wal.has_unsubmitted());
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn vote_follows_write_and_precedes_execution() {
     cluster.cycle(id(leader));
     run_up_to_the_write(&mut cluster, follower);
     for is_written in [false, true] {
-        assert!(!is_written || cluster.node(follower).core.ordering.write().unwrap());
+        assert!(!is_written || write_wal(cluster.node(follower)).unwrap());
         cluster.node(follower).vote().unwrap();
         cluster.take(id(follower));
         cluster.cycle(id(leader));

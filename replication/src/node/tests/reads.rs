@@ -423,7 +423,7 @@ fn one_batch_per_slice_until_segments_are_installed() {
     while node.executed() < Instance::new(20).unwrap() {
         let before = node.executed();
         node.begin_cycle().unwrap();
-        node.core.ordering.write().unwrap();
+        super::cluster::write_wal(node).unwrap();
         node.end_cycle().unwrap();
         assert!(node.executed().get() <= before.get() + 1, "turn {turns}");
         turns += 1;

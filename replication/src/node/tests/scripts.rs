@@ -556,6 +556,7 @@ fn large_messages_wait_for_capacity_on_the_payload_channel() {
     for (capacity, expected) in [(0, None), (1, Some(Channel::Payload))] {
         let (node, mut next) = (cluster.node(follower), Some(Step::Begin));
         while let Some(step) = next {
+            super::cluster::write_wal(node).unwrap();
             next = node.run(step, &|_| capacity).unwrap();
         }
         let channel = node.take_outputs().into_iter().find_map(|output| match output {

@@ -236,17 +236,16 @@ fn eager_gate_sends_accepts_but_holds_decisions() {
     assert!(matches!(&cluster.wire(0, 1)[..], [message] if is_accept(message)), "the leader has written nothing yet");
     cluster.pass(0, 1);
     cluster.sync(1);
-    // The leader counts its own vote, and sends the decided index with the next entry.
+    // The follower's vote arrives before the leader's own is durable.
     let envelope = cluster.drop_wire(1, 0).remove(0);
     cluster.protocol(0).handle(Event::Proposed { header: header(2) });
     cluster.protocol(0).handle(Event::Received { peer: replica(1), envelope });
     cluster.take(0);
-    assert_eq!(cluster.protocol(0).decided(), at(1));
-    assert_eq!(cluster.delivered(0), [0; 0], "decided, and not durable here");
-    assert_eq!(cluster.wire(0, 1), [], "its decided index is not durable");
+    assert_eq!((cluster.protocol(0).decided(), cluster.delivered(0)), (at(0), Vec::new()));
+    assert!(matches!(&cluster.wire(0, 1)[..], [Message::AcceptDecide { decided, .. }] if *decided == at(0)));
     cluster.sync(0);
     assert_eq!(cluster.delivered(0), [1]);
-    assert!(matches!(&cluster.wire(0, 1)[..], [Message::AcceptDecide { decided, .. }] if *decided == at(1)));
+    assert!(matches!(&cluster.wire(0, 1)[..], [_, Message::Decide { decided, .. }] if *decided == at(1)));
 }
 
 /// Has the leader receive a vote for its first entry and propose a second in the same cycle, as is common under load.
@@ -263,7 +262,7 @@ fn vote_then_proposal(is_first_durable: bool) -> Cluster {
     let envelope = cluster.drop_wire(1, 0).remove(0);
     cluster.protocol(0).handle(Event::Received { peer: replica(1), envelope });
     cluster.propose(0, 2);
-    assert_eq!(cluster.protocol(0).decided(), at(1));
+    assert_eq!(cluster.protocol(0).decided(), at(is_first_durable.into()));
     cluster
 }
 
@@ -276,9 +275,9 @@ fn decide_does_not_wait_for_later_writes() {
 #[test]
 fn decide_waits_for_durable_leader_vote() {
     let mut cluster = vote_then_proposal(false);
-    assert_eq!(cluster.wire(0, 1), []);
+    assert!(matches!(cluster.wire(0, 1)[..], [Message::AcceptDecide { .. }]), "the next entry does not wait");
     cluster.sync(0);
-    assert!(matches!(cluster.wire(0, 1)[..], [Message::Decide { .. }, Message::AcceptDecide { .. }]));
+    assert!(matches!(cluster.wire(0, 1)[..], [Message::AcceptDecide { .. }, Message::Decide { .. }]));
 }
 
 #[test]

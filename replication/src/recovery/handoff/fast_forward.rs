@@ -32,7 +32,7 @@ use skink_engine::position::Instance;
 /// Ticks between two attempts to write a hand-off as a checkpoint, which may fail on a full disk.
 const SAVE_RETRY_TICKS: u64 = 20;
 
-/// A donor's offer of a fast-forward, which is performed after the next WAL write.
+/// A donor's offer of a fast-forward, which is performed once the WAL is all durable.
 pub(in crate::recovery) struct PendingFastForward {
     pub(super) donor: ReplicaId,
     /// The consensus and execution state at the cut, which the fast-forward stores in the catalog.
@@ -69,7 +69,7 @@ impl Recovery {
         candidacy: Candidacy,
     ) -> Result<(), Fault> {
         let is_possible =
-            !core.ordering.wal.has_work() && core.execution.may_leave_order() && !checkpoints.is_in_flight();
+            core.ordering.wal.is_durable() && core.execution.may_leave_order() && !checkpoints.is_in_flight();
         let Some(PendingFastForward { donor, record, settings, checked_log_end }) =
             self.pending_fast_forward.take_if(|_| is_possible)
         else {

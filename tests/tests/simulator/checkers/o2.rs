@@ -31,13 +31,18 @@ pub fn check_sent(envelope: &Envelope, log: &DiskLog) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that a restart finds the promise and the WAL position that were durable before.
-pub fn check_kept((promise, end): (Round, LogPosition), log: &DiskLog) -> Result<(), String> {
+/// Checks that a restart finds the promise that was durable before.
+pub fn check_promise_kept(promise: Round, log: &DiskLog) -> Result<(), String> {
     if log.raised() < promise {
         return Err(format!("O2: {promise:?} was promised, but the restart found {:?}", log.raised()));
     }
-    if log.end() < end {
-        return Err(format!("O2: the WAL was durable up to {end}, but ends at {} after the restart", log.end()));
+    Ok(())
+}
+
+/// Checks that a restart finds the WAL up to the position that was durable before.
+pub fn check_end_kept(end: LogPosition, found: LogPosition) -> Result<(), String> {
+    if found < end {
+        return Err(format!("O2: the WAL was durable up to {end}, but ends at {found} after the restart"));
     }
     Ok(())
 }

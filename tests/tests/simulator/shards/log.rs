@@ -1,7 +1,7 @@
 //! One shard's reference log, executed on a map. The model cannot do that, because pages have the entries of trees.
 //! The checker of [C4](crate::checkers::c4) compares the results with the model instead.
 
-use crate::plan::{FIRST_VERSION, Plan};
+use crate::plan::Plan;
 use crate::reference::UNEXPIRED;
 use skink_engine::command::{Action, Command, Context, Effect, Message, Ownership, RangeView, Reply, Step};
 use skink_engine::engine::Engine;
@@ -56,7 +56,7 @@ pub struct ShardLog {
 pub fn initial_state(plan: &Plan) -> MapState {
     let is_shard = plan.engine_options().is_shard;
     let ownership = if is_shard { Ownership::of_shard(SlotSet::default()) } else { Ownership::default() };
-    MapState::at(FIRST_VERSION).with_ownership(ownership)
+    MapState::at(plan.version).with_ownership(ownership)
 }
 
 fn record_digest(key: Key<'_>, value_type: ValueType, value: &[u8], revision: u64, expires_at_ms: u64) -> u64 {

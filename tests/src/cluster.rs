@@ -6,6 +6,7 @@
 use crate::cgroup::Cgroup;
 use crate::forwarder::Network;
 use crate::server::Refusal;
+use crate::slow_disk::SlowDisk;
 use crate::{Certificates, Release, Server, Wire};
 use rand::RngExt;
 use std::net::TcpListener;
@@ -331,6 +332,17 @@ impl Cluster {
         for (server, mib) in self.servers.iter_mut().zip(mib) {
             server.set_cgroup(Cgroup::with_memory(mib << 20).expect("this test needs root and a memory cgroup"));
         }
+        self.restart_all();
+        self.leader();
+    }
+
+    /// Restarts all replicas on slow disks.
+    ///
+    /// # Panics
+    /// Panics if one does not start.
+    pub fn move_to_slow_disks(&mut self, disks: [&SlowDisk; 3]) {
+        self.kill9_all();
+        self.servers.iter_mut().zip(disks).for_each(|(server, disk)| server.set_slow_disk(disk));
         self.restart_all();
         self.leader();
     }

@@ -11,7 +11,8 @@
 //! guide         the users that the security guide creates
 //! limited       a server under resource limits
 //! cgroup        limits on memory and on disk reads
-//! small_disk    a small file system that can fill up or stall
+//! slow_disk     syncs that take as long as a network volume's, or stall
+//! small_disk    a small file system that can fill up, stall or lose power
 //! wire          a client that sends arbitrary bytes and returns the exact bytes of each reply
 //! watchdog      kills a test that hangs, and its servers
 //! tools         runs external programs
@@ -32,6 +33,7 @@ pub mod live_import;
 pub mod redis_server;
 pub mod server;
 pub mod shards;
+pub mod slow_disk;
 pub mod small_disk;
 pub mod tools;
 pub mod valkey_cluster;

@@ -1,9 +1,10 @@
 //! Runs the real server as a child process.
 
 use crate::cgroup::Cgroup;
+use crate::slow_disk::SlowDisk;
 use crate::{Release, Wire, watchdog};
 use rustix::process::{Pid, Signal, kill_process};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -18,14 +19,20 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A server process, which is killed on drop.
 pub struct Server {
     child: Child,
+    address: String,
+    launch: Launch,
+    /// Declared last, so that it is removed after the server exits.
+    _folder: Option<TempDir>,
+}
+
+/// How a server is started.
+struct Launch {
     release: Release,
     cgroup: Option<Cgroup>,
-    address: String,
+    environment: Vec<(&'static str, OsString)>,
     data: PathBuf,
     log: PathBuf,
     options: Vec<String>,
-    /// Declared last, so that it is removed after the server exits.
-    _folder: Option<TempDir>,
 }
 
 impl Server {
@@ -80,20 +87,26 @@ impl Server {
     /// # Errors
     /// Fails with the server's output if it exits before it is ready.
     pub fn try_release_on(release: Release, data: &Path, options: &[&str]) -> Result<Server, Refusal> {
-        let log = data.with_extension("log");
+        let (data, log) = (data.to_path_buf(), data.with_extension("log"));
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        let (child, address) = spawn(release, None, data, &log, &options)?;
-        Ok(Server { child, release, cgroup: None, address, data: data.to_path_buf(), log, options, _folder: None })
+        let launch = Launch { release, cgroup: None, environment: Vec::new(), data, log, options };
+        let (child, address) = spawn(&launch)?;
+        Ok(Server { child, address, launch, _folder: None })
     }
 
     /// Selects the binary for all later restarts.
     pub fn set_release(&mut self, release: Release) {
-        self.release = release;
+        self.launch.release = release;
     }
 
     /// Selects the control group for all later restarts.
     pub fn set_cgroup(&mut self, cgroup: Cgroup) {
-        self.cgroup = Some(cgroup);
+        self.launch.cgroup = Some(cgroup);
+    }
+
+    /// Selects a slow disk for all later restarts.
+    pub fn set_slow_disk(&mut self, disk: &SlowDisk) {
+        self.launch.environment = disk.environment();
     }
 
     /// Returns the listen address.
@@ -113,12 +126,12 @@ impl Server {
 
     /// Returns the data directory.
     pub fn data(&self) -> &Path {
-        &self.data
+        &self.launch.data
     }
 
     /// Returns the server's log, across all restarts.
     pub fn log(&self) -> String {
-        std::fs::read(&self.log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
+        std::fs::read(&self.launch.log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
     }
 
     /// Opens a byte-level connection.
@@ -257,7 +270,7 @@ impl Server {
     /// Panics if the server is still running.
     pub fn try_restart(&mut self) -> Result<(), Refusal> {
         assert!(!self.is_alive(), "the server still runs");
-        (self.child, self.address) = spawn(self.release, self.cgroup.as_ref(), &self.data, &self.log, &self.options)?;
+        (self.child, self.address) = spawn(&self.launch)?;
         Ok(())
     }
 
@@ -273,7 +286,7 @@ impl Server {
 
     /// Adds options for the next start.
     pub fn add_options(&mut self, options: &[&str]) {
-        self.options.extend(options.iter().map(ToString::to_string));
+        self.launch.options.extend(options.iter().map(ToString::to_string));
     }
 
     /// Restarts an exited server, which may never get ready. Its address stays valid only if its options fix it.
@@ -282,7 +295,7 @@ impl Server {
     /// Panics if the server is still running.
     pub fn restart_without_waiting(&mut self) {
         assert!(!self.is_alive(), "the server still runs");
-        self.child = process(self.release, self.cgroup.as_ref(), &self.data, &self.log, &self.options);
+        self.child = process(&self.launch);
     }
 
     /// Returns a numeric `INFO` field.
@@ -324,7 +337,7 @@ impl Server {
     /// # Panics
     /// Panics if it finds corruption.
     pub fn assert_verifies(&self) {
-        let verified = verify_as(self.release, &self.data);
+        let verified = verify_as(self.launch.release, self.data());
         assert!(verified.is_clean, "skink verify: {}\nthe server's log:\n{}", verified.text, self.log());
     }
 }
@@ -354,13 +367,15 @@ pub struct Refusal {
     pub text: String,
 }
 
-fn process(release: Release, cgroup: Option<&Cgroup>, data: &Path, log: &Path, options: &[String]) -> Child {
+fn process(Launch { release, cgroup, environment, data, log, options }: &Launch) -> Child {
     let stderr = OpenOptions::new().create(true).append(true).open(log).expect("a file for the log");
     let has_address = options.iter().any(|option| option == "--listen");
     let listen: &[&str] = if has_address { &[] } else { &["--listen", "127.0.0.1:0"] };
     let child = cgroup
+        .as_ref()
         .map_or_else(|| Command::new(release.binary()), |cgroup| cgroup.command(release.binary()))
         .envs(release.environment())
+        .envs(environment.iter().cloned())
         .arg("serve")
         .arg("--data")
         .arg(data)
@@ -378,15 +393,9 @@ fn process(release: Release, cgroup: Option<&Cgroup>, data: &Path, log: &Path, o
     child
 }
 
-fn spawn(
-    release: Release,
-    cgroup: Option<&Cgroup>,
-    data: &Path,
-    log: &Path,
-    options: &[String],
-) -> Result<(Child, String), Refusal> {
-    let before = std::fs::metadata(log).map_or(0, |metadata| metadata.len() as usize);
-    let mut child = process(release, cgroup, data, log, options);
+fn spawn(launch: &Launch) -> Result<(Child, String), Refusal> {
+    let before = std::fs::metadata(&launch.log).map_or(0, |metadata| metadata.len() as usize);
+    let mut child = process(launch);
     let line = ready_line(child.stdout.take().expect("stdout is a pipe"));
     if let Some(address) = line.as_deref().and_then(address_in) {
         return Ok((child, address.to_string()));
@@ -397,7 +406,7 @@ fn spawn(
     }
     let status = child.wait().expect("a child can be waited for");
     watchdog::forget(Pid::from_child(&child));
-    let all = std::fs::read(log).unwrap_or_default();
+    let all = std::fs::read(&launch.log).unwrap_or_default();
     let text = String::from_utf8_lossy(all.get(before..).unwrap_or_default()).into_owned();
     assert!(line.is_some(), "the server neither got ready nor ended:\n{text}");
     Err(Refusal { status, text })

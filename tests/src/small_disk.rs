@@ -1,5 +1,6 @@
-//! A small private file system that a test can fill, stall or damage. Mounting requires root.
+//! A small private file system that a test can fill, stall, damage or cut off. Mounting requires root.
 
+use crate::tools;
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -117,6 +118,20 @@ impl SmallDisk {
         let how = if stalls { "--freeze" } else { "--unfreeze" };
         let status = Command::new("fsfreeze").arg(how).arg(self.folder.path().join("disk")).status();
         status.is_ok_and(|status| status.success())
+    }
+
+    /// Imitates a power cut of an ext4 disk: what has not been synced is lost. No process may have a file open.
+    ///
+    /// # Panics
+    /// Panics if the file system cannot be shut down and mounted again.
+    pub fn cut_power(&self) {
+        // This is FS_IOC_SHUTDOWN with the flag that writes neither data nor the journal.
+        let shut_down = "import fcntl, os, struct, sys\n\
+                         fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
+        let [disk, image] = ["disk", "image"].map(|name| self.folder.path().join(name).display().to_string());
+        tools::run("python3", &["-c", shut_down, &disk], "");
+        tools::run("umount", &[&disk], "");
+        tools::run("mount", &["-o", "loop", &image, &disk], "");
     }
 
     /// Returns a path on the disk.

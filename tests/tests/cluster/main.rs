@@ -59,6 +59,8 @@ mod namespaces;
 #[cfg(feature = "second-tier")]
 mod notifications;
 #[cfg(feature = "second-tier")]
+mod overlapping_writes;
+#[cfg(feature = "second-tier")]
 mod parallelizers;
 #[cfg(feature = "second-tier")]
 mod pauses;

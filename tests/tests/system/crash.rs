@@ -5,6 +5,8 @@ mod client;
 use client::{Client, Mix};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
+use skink_tests::slow_disk::SlowDisk;
+use skink_tests::small_disk::SmallDisk;
 use skink_tests::{Server, Watchdog, seed};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -135,6 +137,33 @@ fn writes_survive_kill_with_parallel_workers() {
 fn writes_survive_kill_in_first_run() {
     for _ in 0..5 {
         rounds("writes_survive_kill_in_first_run", SMALL_FILES, Mix::Long, 2, 1);
+    }
+}
+
+#[test]
+#[ignore = "needs root and mkfs.ext4 to mount a file system and cut its power"]
+fn overlapping_writes_survive_kills_and_power_cuts() {
+    let test = "overlapping_writes_survive_kills_and_power_cuts";
+    let _watchdog = Watchdog::minutes(8, test);
+    let seed = seed(test);
+    let mut random = StdRng::seed_from_u64(seed);
+    let (disk, slow) = (SmallDisk::mount_that_stalls(400), SlowDisk::new(4000));
+    let mut server = Server::on(&disk.path("data"), SMALL_FILES);
+    server.set_slow_disk(&slow);
+    let mut clients: Vec<Client> = (0..6).map(|number| Client::new(number, seed, Mix::Long)).collect();
+    let increments = Increments::default();
+    for round in 0..12 {
+        load(&mut server, &mut clients, &increments, random.random_range(100..300), Server::kill9);
+        // A second crash can interrupt the repair of the WAL's end.
+        for _ in 0..random.random_range(0..3) {
+            server.kill9_while_starting(Duration::from_micros(random.random_range(0..60_000)));
+        }
+        if round % 2 == 1 {
+            disk.cut_power();
+        }
+        server.assert_verifies();
+        server.restart();
+        check(&server, &mut clients, &increments);
     }
 }
 

@@ -6,13 +6,14 @@ use super::{
 };
 use crate::SMALL;
 use crate::disks::lose_disk;
-use crate::load::Progress;
+use crate::load::{Load, Progress};
 use crate::restarts::PATIENT;
 use crate::scripts::{SHUTTING_DOWN, bank, patient};
 use skink_tests::Release::{self, Current, Next};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
 use skink_tests::collections::{contents, fill};
 use skink_tests::server::run_release;
+use skink_tests::slow_disk::SlowDisk;
 use skink_tests::{Cluster, Server, seed};
 
 /// The number of scripts that each running replica must answer between two steps.
@@ -145,6 +146,30 @@ fn each_release_leads_and_recovers_the_other() {
         }
         cluster.restart_all();
     });
+    cluster.finish();
+}
+
+/// Release 0.6.0 would take a hole in the WAL for corruption, so writes must not overlap before the finalization.
+#[test]
+#[ignore = "slow: kills servers repeatedly"]
+fn way_back_is_open_after_kills_on_a_slow_disk() {
+    let test = "way_back_is_open_after_kills_on_a_slow_disk";
+    let _watchdog = watchdog(test);
+    let (mut cluster, disk) = (start(&[]), SlowDisk::new(4000));
+    cluster.move_to_slow_disks([&disk; 3]);
+    let mut load = Load::new(&cluster, 4, seed(test));
+    for release in [Next, Current, Next, Current] {
+        load.during(|progress| {
+            progress.wait_for(&REPLICAS, 100);
+            cluster.kill9_all();
+        });
+        for replica in REPLICAS {
+            cluster.server_mut(replica).set_release(release);
+            cluster.server(replica).assert_verifies();
+        }
+        cluster.restart_all();
+        load.check(&cluster);
+    }
     cluster.finish();
 }
 

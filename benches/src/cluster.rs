@@ -9,14 +9,16 @@ mod network;
 mod ports;
 mod postgres;
 mod sentinels;
+mod slow_disk;
 
 pub use contender::{Contender, System};
 pub use endpoint::Endpoint;
 pub use postgres::Postgres;
 pub use sentinels::MASTER_NAME;
+pub use slow_disk::SlowDisk;
 
 use crate::load::{self, Control, Load, LoadError, Outcome, Wait, Writes};
-use crate::machine::{self, Memory};
+use crate::machine::{self, Memory, ThreadTimes};
 use crate::workload::Workload;
 use crate::{Result, disk};
 use network::Network;
@@ -128,6 +130,12 @@ impl Cluster {
     pub fn memory(&self, server: usize) -> Result<Memory> {
         let process = self.servers[server].process.as_ref();
         Ok(process.and_then(|Process(child)| Memory::of(child.id())).ok_or("the server is down")?)
+    }
+
+    /// Returns the CPU time of a server's threads. Fails if it is down.
+    pub fn thread_times(&self, server: usize) -> Result<ThreadTimes> {
+        let process = self.servers[server].process.as_ref();
+        Ok(process.and_then(|Process(child)| ThreadTimes::of(child.id())).ok_or("the server is down")?)
     }
 
     /// Returns the CPU time of all servers together, since their last start. Fails if one is down.

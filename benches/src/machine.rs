@@ -1,6 +1,7 @@
 //! Describes the machine, and reads its CPU usage and the CPU time and memory of processes from the kernel.
 
 use rustix::param::clock_ticks_per_second;
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::process::Command;
@@ -42,16 +43,45 @@ pub fn process_cpu_time(process: u32) -> Option<Duration> {
         let all = fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
         let children = all.filter(|other| ProcessStat::of(*other).is_some_and(|stat| stat.parent == process));
         // Ticks are too coarse for dozens of children that each run briefly.
-        let running: Duration = children.filter_map(main_thread_time).sum();
+        let running: Duration = children.filter_map(|child| thread_time(child, child)).sum();
         // A child that was reaped during the scan may be in neither sum.
         if ProcessStat::of(process)?.reaped_faults == before.reaped_faults {
-            return Some(Duration::from_secs_f64(before.ticks as f64 / clock_ticks_per_second() as f64) + running);
+            return Some(before.time + running);
         }
     }
 }
 
-fn main_thread_time(process: u32) -> Option<Duration> {
-    let text = fs::read_to_string(format!("/proc/{process}/schedstat")).ok()?;
+/// The user and system time of a process and of each of its threads.
+#[derive(Debug, Clone)]
+pub struct ThreadTimes {
+    /// The time of the process, including threads that have exited. It is only as precise as a tick.
+    pub process: Duration,
+    /// The name and time of each running thread, by its ID.
+    pub threads: BTreeMap<u32, (String, Duration)>,
+}
+
+impl ThreadTimes {
+    /// Returns the times of a running process.
+    pub fn of(process: u32) -> Option<Self> {
+        let thread = |entry: fs::DirEntry| {
+            let (id, name) = (entry.file_name().to_str()?.parse().ok()?, fs::read_to_string(entry.path().join("comm")));
+            Some((id, (name.ok()?.trim_end().to_owned(), thread_time(process, id)?)))
+        };
+        let threads = fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten().filter_map(thread).collect();
+        Some(Self { process: ProcessStat::of(process)?.time, threads })
+    }
+
+    /// Subtracts an earlier sample.
+    pub fn since(mut self, earlier: &Self) -> Self {
+        for (id, (_, time)) in &mut self.threads {
+            *time = time.saturating_sub(earlier.threads.get(id).map_or(Duration::ZERO, |(_, time)| *time));
+        }
+        Self { process: self.process.saturating_sub(earlier.process), ..self }
+    }
+}
+
+fn thread_time(process: u32, thread: u32) -> Option<Duration> {
+    let text = fs::read_to_string(format!("/proc/{process}/task/{thread}/schedstat")).ok()?;
     text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
 }
 
@@ -61,7 +91,7 @@ struct ProcessStat {
     /// The page faults of reaped children. Unlike their ticks, this grows with every child.
     reaped_faults: u64,
     /// The CPU time of the process and its reaped children.
-    ticks: u64,
+    time: Duration,
 }
 
 impl ProcessStat {
@@ -71,7 +101,8 @@ impl ProcessStat {
         let fields = text.rsplit_once(')')?.1;
         let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
         let ticks = (14..=17).map(field).sum::<Option<u64>>()?;
-        Some(Self { parent: field(4)?.try_into().ok()?, reaped_faults: field(11)?, ticks })
+        let time = Duration::from_secs_f64(ticks as f64 / clock_ticks_per_second() as f64);
+        Some(Self { parent: field(4)?.try_into().ok()?, reaped_faults: field(11)?, time })
     }
 }
 

@@ -172,6 +172,11 @@ impl Results {
         self.series.get(&(contender.to_owned(), metric.to_owned()))
     }
 
+    /// Returns all metrics of a contender.
+    pub fn metrics(&self, contender: &str) -> impl Iterator<Item = &str> {
+        self.series.keys().filter(move |(name, _)| name == contender).map(|(_, metric)| metric.as_str())
+    }
+
     /// Encodes the results as a results file.
     pub fn encode(&self) -> String {
         let facts = self.facts.iter().map(|(name, text)| format!("{name}\t{text}\n"));

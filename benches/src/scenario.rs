@@ -5,6 +5,7 @@ pub mod jobs;
 pub mod recovery;
 pub mod restarts;
 pub mod sentinel;
+pub mod slow_disk;
 pub mod sustained;
 
 use crate::Result;

@@ -8,7 +8,7 @@ mod instructions;
 mod jobs;
 mod scale;
 
-use crate::cluster::{Cluster, Contender, System};
+use crate::cluster::{Cluster, Contender, SlowDisk, System};
 use crate::machine::{self, CpuTime};
 use crate::results::{Measurement, Results};
 use crate::scenario::recovery::{self, Outage, Sample};
@@ -138,6 +138,8 @@ pub enum Section {
     Server,
     /// Throughput and latency of three replicas.
     Cluster,
+    /// Throughput with 1 ms added to each sync, and the CPU time of Skink's threads.
+    SlowDisk,
     /// Failover and restart times.
     Failures,
     /// Outage and lost writes of Sentinel clients when the primary is killed.
@@ -189,6 +191,7 @@ impl Section {
             Self::Parallelizers => run.parallelizers(),
             Self::Server => run.throughput(contender("kvrocks", System::Kvrocks, 1)),
             Self::Cluster => run.throughput(contender("etcd", System::Etcd, 3)),
+            Self::SlowDisk => run.slow_disk(),
             Self::Failures => {
                 let single = [("skink-1", System::Skink), ("valkey-1", System::Valkey), ("kvrocks-1", System::Kvrocks)];
                 let replicated = [("skink-3", System::Skink), ("valkey-3", System::Valkey), ("etcd-3", System::Etcd)];
@@ -320,6 +323,28 @@ impl<'a> Run<'a> {
         let (settings, contenders) = (self.settings, self.settings.compared_with(third));
         let workload = settings.workload();
         self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, &TRAFFIC, settings.window()));
+    }
+
+    fn slow_disk(&mut self) {
+        let settings = self.settings;
+        let disk = match SlowDisk::build() {
+            Ok(disk) => Arc::new(disk),
+            Err(error) => return self.results.add_failure("disk", &error),
+        };
+        let contenders = [
+            settings.contender("skink-1", System::Skink, 1),
+            settings.contender("valkey-1", System::Valkey, 1).options(NO_REWRITES),
+            settings.contender("etcd-1", System::Etcd, 1),
+            settings.contender("skink-3", System::Skink, 3),
+            settings.contender("etcd-3", System::Etcd, 3),
+        ]
+        .map(|contender| Contender { slow_disk: Some(Arc::clone(&disk)), ..contender });
+        self.results.set_fact("half-window", (settings.window() / 2).as_secs_f64());
+        self.results.set_fact("short-window", settings.short_window().as_secs_f64());
+        self.on_clusters(contenders.clone(), Workload::new(settings.keys, 100, 1), |cluster| {
+            scenario::slow_disk::measure(cluster, settings.window())
+        });
+        self.job_throughput(contenders.into_iter().filter(|contender| contender.system != System::Etcd));
     }
 
     fn failures(&mut self, contenders: [Contender; 3]) {

@@ -2,9 +2,11 @@
 //!
 //! Every system syncs a write to disk before it acknowledges it, and otherwise keeps its defaults except as noted here.
 
+use super::SlowDisk;
 use crate::machine;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A database server.
@@ -41,13 +43,16 @@ pub struct Contender {
     pub cgroup: Option<PathBuf>,
     /// The time that proxies add to a round trip between servers. With `None`, there are no proxies.
     pub round_trip: Option<Duration>,
+    /// What delays the servers' syncs. It excludes a cgroup.
+    pub slow_disk: Option<Arc<SlowDisk>>,
 }
 
 impl Contender {
     /// Creates a contender without additional arguments.
     pub fn new(name: &str, system: System, program: impl Into<PathBuf>, replicas: usize) -> Self {
         let (name, program) = (name.to_owned(), program.into());
-        Self { name, system, program, replicas, options: String::new(), sentinels: 0, cgroup: None, round_trip: None }
+        let (options, sentinels, cgroup, round_trip, slow_disk) = Default::default();
+        Self { name, system, program, replicas, options, sentinels, cgroup, round_trip, slow_disk }
     }
 
     /// Sets the additional arguments.
@@ -77,6 +82,10 @@ impl Contender {
 
     /// Returns the command that starts a server, without arguments.
     pub(super) fn command(&self) -> Command {
+        if let Some(disk) = &self.slow_disk {
+            assert!(self.cgroup.is_none(), "a slow disk excludes a cgroup");
+            return disk.command(self.system, &self.program);
+        }
         let Some(cgroup) = &self.cgroup else { return Command::new(&self.program) };
         // The process joins before it becomes the server, so that all of the server's memory counts.
         let mut command = Command::new("sh");

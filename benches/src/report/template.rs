@@ -7,6 +7,7 @@
 //! | `{{ranked SECTION METRIC CONTENDER...}}` | The same, with the best in bold unless its range overlaps another. |
 //! | `{{ratio SECTION METRIC A B}}` | The median of A over that of B, or "tie" if their ranges overlap. |
 //! | `{{lists SECTION METRIC CONTENDER...}}` | One table cell per contender, with all values in order. |
+//! | `{{rows SECTION CONTENDER/GROUP...}}` | A table row for each LABEL of the metrics `GROUP:LABEL`, unless all its medians are 0. |
 //! | `{{warnings SECTION...}}` | A warning for each section that had failures or ran on a busy host. |
 
 use super::Sections;
@@ -55,6 +56,7 @@ fn expand(placeholder: &str, sections: &Sections) -> Result<String> {
                 _ => cells(results, contenders, &row, kind),
             })
         }
+        ["rows", name, ref columns @ ..] => rows(section(name)?, columns),
         ["warnings", ref names @ ..] => names.iter().map(|name| Ok(warnings(name, section(name)?))).collect(),
         _ => Err(format!("invalid placeholder {{{{{placeholder}}}}}").into()),
     }
@@ -73,6 +75,26 @@ fn cells(results: &Results, contenders: &[&str], row: &[Option<&Series>], kind: 
         None => MISSING.to_owned(),
     };
     contenders.iter().zip(row).map(cell).collect::<Vec<_>>().join(" | ")
+}
+
+fn rows(results: &Results, columns: &[&str]) -> Result<String> {
+    let columns = columns.iter().map(|column| column.split_once('/').ok_or_else(|| format!("invalid column {column}")));
+    let columns = columns.collect::<std::result::Result<Vec<_>, _>>()?;
+    let mut labels = BTreeSet::new();
+    for (contender, group) in &columns {
+        let shown =
+            results.metrics(contender).filter(|it| results.get(contender, it).is_some_and(|it| it.median() > 0.0));
+        labels.extend(shown.filter_map(|metric| metric.strip_prefix(group)?.strip_prefix(':')));
+    }
+    let row = |label: &str| {
+        let cell = |(contender, group): &(&str, &str)| match results.get(contender, &format!("{group}:{label}")) {
+            Some(series) => series.to_string(),
+            None if results.has_failed(contender) => "failed".to_owned(),
+            None => String::new(),
+        };
+        format!("| {label} | {} |", columns.iter().map(cell).collect::<Vec<_>>().join(" | "))
+    };
+    Ok(if labels.is_empty() { row(MISSING) } else { labels.into_iter().map(row).collect::<Vec<_>>().join("\n") })
 }
 
 fn warnings(name: &str, results: &Results) -> String {
@@ -149,6 +171,13 @@ mod tests {
         let text = render("{{cells big load peer}} / {{lists big get skink peer other}}{{warnings big}}", &sections);
         let warning = "**Warning:** in the big section, measurements failed for peer (a server exited).";
         assert_eq!(text.unwrap(), format!("5.0 ms / 3.0, 1.0, 20 ms | failed | not measured\n\n{warning}"));
+    }
+
+    #[test]
+    fn rows_come_from_the_results() {
+        let results = "a\tset:io\tµs\t2\na\tset:idle\tµs\t0\na\tget:other\tµs\t1\nb\tget:wal\tµs\t3\n";
+        let sections = [("s".to_owned(), Results::decode(results).unwrap())].into();
+        assert_eq!(render("{{rows s a/set b/get}}", &sections).unwrap(), "| io | 2.0 µs |  |\n| wal |  | 3.0 µs |");
     }
 
     #[test]

@@ -34,6 +34,14 @@ impl Run<'_> {
         });
     }
 
+    /// Measures only BullMQ's rate and the CPU time per job.
+    pub(super) fn job_throughput(&mut self, contenders: impl IntoIterator<Item = Contender>) {
+        let settings = self.settings;
+        self.with_client(jobs::install_bullmq, contenders, |contender| {
+            jobs::throughput(start(settings, contender)?, settings.window())
+        });
+    }
+
     pub(super) fn job_failover(&mut self) {
         // Each of Valkey's failovers takes seconds.
         let (count, kills) = if self.settings.quick { (200, 1) } else { (10_000, 3) };

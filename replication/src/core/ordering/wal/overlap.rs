@@ -120,9 +120,10 @@ mod tests {
 
     #[test]
     fn disk_that_queues_its_writes_gets_one_at_a_time() {
-        // Without overlap, the mean is 1.5 writes. With four in flight, it would be 4.5.
+        // Without overlap, the mean is 1.5 writes. With four in flight, it would be 4.5. The first periods and the
+        // occasional trial of a greater depth add about a quarter of a write.
         let (_, wait_us) = simulate(2000, 2000);
-        assert!(wait_us < 3500, "{wait_us}");
+        assert!(wait_us < 3600, "{wait_us}");
     }
 
     #[test]

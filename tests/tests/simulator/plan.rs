@@ -240,7 +240,12 @@ impl Plan {
             // Thousands of batches, eight, or one.
             flow_window: [32 << 20, 64 << 10, 1][(self.seed / 41 % 3) as usize],
             handoff: HandoffOptions {
-                lag: [1, 3, 20][(self.seed / 13 % 3) as usize],
+                // A slow disk delivers batches in bursts. If each began a hand-off, runs with damage would never see
+                // all replicas ready at once.
+                lag: match self.damages_segments && self.write_time.1 > MS {
+                    true => 20,
+                    false => [1, 3, 20][(self.seed / 13 % 3) as usize],
+                },
                 busy_keys: 1,
                 part: parts[(self.seed / 17 % 3) as usize],
                 per_tick: rates[(self.seed / 19 % 3) as usize],

@@ -48,8 +48,8 @@ fn command_is_described_once_per_replica() {
         for sender in 0..wires.len() {
             let key = format!("{KEY_PREFIX}{number}/{sender}");
             wires[sender].exchange(&requests.replace(" KEY", &format!(" {key}")), replies);
-            // After a read, a replica has executed all earlier writes.
-            wires.iter_mut().for_each(|wire| drop(wire.insist_on("GET ready")));
+            // After a count of all keys, a replica has executed all earlier writes. A read of one key may skip them.
+            wires.iter_mut().for_each(|wire| drop(wire.insist_on("DBSIZE")));
             assert_eq!(take_count(&key), expected, "{requests:.40}");
         }
     }

@@ -161,6 +161,10 @@ fn crash_repeatedly(seed: u64, flaw: Option<Flaw>) -> Result<u64, String> {
         }
         world.start(follower)?;
         world.run_for(150)?;
+        // Both followers can crash within one round of heartbeats, which causes an election.
+        if world.leader_of(leader).is_err() {
+            world.run_for(SETTLE_MS)?;
+        }
         leader = world.leader_of(leader)?;
     }
     world.run_for(SETTLE_MS)?;

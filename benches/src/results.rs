@@ -20,7 +20,8 @@ const COUNTS: [&str; 4] = ["writes", "jobs", "errors", "kills"];
 pub struct Measurement {
     /// The name by which templates refer to the value.
     pub metric: String,
-    /// `ms`, `µs`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, `instructions`, a count such as `jobs`, or `x` for a ratio.
+    /// `ms`, `µs`, `ns`, `/s`, `MB`, `GB`, `bytes`, `%`, `million`, `instructions`, a count such as `jobs`, or `x` for
+    /// a ratio.
     pub unit: &'static str,
     /// The value.
     pub value: f64,

@@ -1,8 +1,8 @@
 //! A replica as a deterministic state machine: events in, [`Output`]s out.
 //!
 //! A node routes each event to the component that owns the affected state, and runs the [cycle](Step). It does its own
-//! disk I/O, apart from the WAL's writes, and reads only the injected clock. It has no sockets and starts no threads, although a runtime may lend it
-//! some. The server and the simulator are such runtimes.
+//! disk I/O, apart from the WAL's writes, and reads only the injected clock. It has no sockets and starts no threads,
+//! although a runtime may lend it some. The server and the simulator are such runtimes.
 //!
 //! Each component uses only those listed above it:
 //!
@@ -700,7 +700,8 @@ impl Node {
         self.core.ordering.submit(&mut self.core.cx, gate, proxy, batch, reply);
     }
 
-    /// Proposes the removal of expired keys and fields. A follower does so only while subscribers wait for their events.
+    /// Proposes the removal of expired keys and fields. A follower does so only while subscribers wait for their
+    /// events.
     pub fn sweep(&mut self, sweeps: Vec<Command>) {
         let engine = &self.core.cx.engine;
         if !self.core.ordering.leads()

@@ -18,8 +18,8 @@ pub(crate) const MAX_PLAIN_LEN: usize = 1 << 30;
 pub(crate) const MAX_CLUSTERED_VALUE_LEN: u32 = 63 << 20;
 /// Maximum size of the cache of recent payloads, in bytes. It holds the largest one that a peer can send.
 pub(crate) const PAYLOAD_CACHE_BYTES: usize = 64 << 20;
-/// The bytes that may wait for the WAL before a leader orders nothing more, and a follower stops receiving. That is more
-/// than a replica's proxies have in flight.
+/// The bytes that may wait for the WAL before a leader orders nothing more, and a follower stops receiving. That is
+/// more than a replica's proxies have in flight.
 pub(crate) const WAL_BUFFER_BYTES: usize = 16 << 20;
 /// Maximum proposals per proxy that the leader queues; far more than a proxy has in flight. Further ones are dropped,
 /// and the proxy resends them.

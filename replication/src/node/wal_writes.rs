@@ -1,4 +1,5 @@
-//! The node's WAL writes. The node submits them, the runtime performs them on any thread, and each completes as an event.
+//! The node's WAL writes. The node submits them, the runtime performs them on any thread, and each completes as an
+//! event.
 //!
 //! ```text
 //! loop {

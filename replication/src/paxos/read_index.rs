@@ -11,8 +11,9 @@
 //! The reads of one cycle share a confirmation round, and rounds overlap. If the quorum is two, a follower's request
 //! needs no round: it names the follower's promise after the read arrived, which is all that a confirmation says.
 //!
-//! At thousands of rounds a second, their messages are most of a follower's work. A round then goes only to the quickest
-//! followers that complete a quorum. If they hesitate, a later round goes to all, at the next tick at the latest.
+//! At thousands of rounds a second, their messages are most of a follower's work. A round then goes only to the
+//! quickest followers that complete a quorum. If they hesitate, a later round goes to all, at the next tick at the
+//! latest.
 //!
 //! `rules.hold(..)` is always true in a server. Only tests switch a rule off, to show that it is necessary.
 

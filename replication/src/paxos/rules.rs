@@ -118,7 +118,8 @@ rules! {
     CurrentBallot,
     /// Scripts: the batch of a round is appended only at the instance for which it was drafted.
     GuardRounds,
-    /// Scripts: it is appended only in the ballot in which it was drafted, and so after the batches that it has assumed.
+    /// Scripts: it is appended only in the ballot in which it was drafted, and so after the batches that it has
+    /// assumed.
     GuardPredecessors,
     /// Takeover: an up-to-date follower replaces a recovering leader.
     PreferUpToDate,

@@ -1,9 +1,9 @@
 //! Lets more batches overlap when the other replicas are far away, or the disks are slow.
 //!
 //! A proxy has few slots for batches in flight, so that requests under load form large batches. If a *round trip* to
-//! the replica is long, a request would wait for a slot for much of it while the replicas are idle. Additional batches are
-//! therefore spread evenly over the round trip. It is estimated by the lowest recent latency, so that a queue or a stall
-//! does not add batches.
+//! the replica is long, a request would wait for a slot for much of it while the replicas are idle. Additional batches
+//! are therefore spread evenly over the round trip. It is estimated by the lowest recent latency, so that a queue or a
+//! stall does not add batches.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! Memory limits for replies that are buffered until their clients take them.
 //!
 //! A connection usually executes a read itself, once it can send the reply. But while a recovering replica executes out
-//! of order, its state is right for a read only during the *callback* in which the replica thread releases that read. The
-//! read then executes there, and its reply is buffered. A *unit* is a connection's consecutive reads, which are released
-//! together.
+//! of order, its state is right for a read only during the *callback* in which the replica thread releases that read.
+//! The read then executes there, and its reply is buffered. A *unit* is a connection's consecutive reads, which are
+//! released together.
 //!
 //! ```text
 //! ready reads --within budget--> executed, charged ----> mailbox -> client (charge released)

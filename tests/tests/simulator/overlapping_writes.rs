@@ -57,8 +57,8 @@ impl World {
         self.client_sends(client, at, operation, request).map(|()| operation)
     }
 
-    /// Lets each client write at `writes_at` and read at `reads_at` in turn. Returns the waits for the writes and for the
-    /// reads, sorted, including those that have not ended.
+    /// Lets each client write at `writes_at` and read at `reads_at` in turn. Returns the waits for the writes and for
+    /// the reads, sorted, including those that have not ended.
     fn run_clients(&mut self, [writes_at, reads_at]: [usize; 2], duration: u64) -> Result<[Vec<u64>; 2], String> {
         let (end, mut waits) = (self.now + duration, [Vec::new(), Vec::new()]);
         // The operation, the kind and the time of each client's last request. Operations are numbered from 1.

@@ -190,8 +190,8 @@ impl Plan {
         }
     }
 
-    /// Returns the parallelizer and worker count of a replica's parallel executor, or `None` for sequential execution. A
-    /// few seeds cover all parallelizers and counts.
+    /// Returns the parallelizer and worker count of a replica's parallel executor, or `None` for sequential execution.
+    /// A few seeds cover all parallelizers and counts.
     pub fn parallel_executor(&self, index: usize) -> Option<(Kind, usize)> {
         if self.bug == Some(InjectedBug::NothingConflicts) {
             return Some((Kind::Table, 3));

@@ -49,8 +49,8 @@ impl ValueType {
         (0..).map_while(ValueType::from_number).find(|value_type| value_type.name() == name)
     }
 
-    /// Returns whether only the type's own commands can read its value, as for a sketch. Tools then name the key and its
-    /// type, and send none of the commands in its [row](TypeInfo).
+    /// Returns whether only the type's own commands can read its value, as for a sketch. Tools then name the key and
+    /// its type, and send none of the commands in its [row](TypeInfo).
     pub fn is_opaque(self) -> bool {
         self.shown() != ValueType::String && !ValueType::COLLECTIONS.contains(&self)
     }

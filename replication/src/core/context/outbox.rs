@@ -1,8 +1,8 @@
 //! The outputs that the runtime has not taken yet.
 //!
-//! While a leader's next WAL write waits for its turn, nothing in it can be decided. The leader then *holds* the messages
-//! that only extend a follower's log, and sends them when that write starts. A follower thus wakes once for each write,
-//! and starts its own in step. Any other message to it takes the held ones along, so their order is kept.
+//! While a leader's next WAL write waits for its turn, nothing in it can be decided. The leader then *holds* the
+//! messages that only extend a follower's log, and sends them when that write starts. A follower thus wakes once for
+//! each write, and starts its own in step. Any other message to it takes the held ones along, so their order is kept.
 
 use super::output::{Channel, Output};
 use crate::paxos::ReplicaId;

@@ -283,7 +283,8 @@ impl Wal {
             Err(_) => self.earlier_start,
         };
         let payload = needed.payload.map(|position| self.write_of(position));
-        // A new configuration needs no earlier frame, so it takes even one in flight for durable. A crash may drop that.
+        // A new configuration needs no earlier frame, so it takes even one in flight for durable. A crash may drop
+        // that.
         payload.map_or(frame, |payload| payload.min(frame)).min(self.writer.durable())
     }
 

@@ -75,10 +75,18 @@ pub(super) async fn run(host: &impl Host, copying: &Ownership, moving: &Move) ->
 
     host.write(copying.change(Step::Freeze).into()).await?;
     let last_round = async {
-        while options.rules.hold(Rule::SettleDeliveries) && !copier.open_deliveries().await?.is_empty() {
+        // The rounds go on while deliveries are open, because an old cut keeps the files that compaction has replaced.
+        // On a full disk, no job can return until they are freed.
+        loop {
+            let is_settled = !options.rules.hold(Rule::SettleDeliveries) || copier.open_deliveries().await?.is_empty();
+            if options.rules.hold(Rule::FreezeBeforeLastCopy) {
+                copier.round().await?;
+            }
+            if is_settled {
+                return Ok(());
+            }
             host.sleep(DELIVERY_INTERVAL).await;
         }
-        if options.rules.hold(Rule::FreezeBeforeLastCopy) { copier.round().await.map(drop) } else { Ok(()) }
     };
     within(host, options.max_freeze, last_round).await.unwrap_or_else(|| {
         Err(MoveError(format!(

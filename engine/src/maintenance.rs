@@ -379,6 +379,12 @@ impl Maintenance {
         found
     }
 
+    /// Returns a time before which [`Maintenance::expired_keys`] finds nothing, unless a write comes first.
+    pub fn next_expiry_ms(&self) -> u64 {
+        let expiring = self.store.segments().iter().filter(|segment| segment.expiring_records() > 0);
+        expiring.map(Segment::next_expiry_ms).min().unwrap_or(u64::MAX)
+    }
+
     /// Continues the search for the nodes of deleted collections by about `limit` records (at least 1), and returns the
     /// commands that free them, to be ordered in this sequence. They may be lost, delayed or repeated.
     ///

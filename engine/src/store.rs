@@ -10,6 +10,7 @@
 mod changes;
 mod commit;
 mod deliveries;
+mod dirty_copies;
 mod execute;
 mod generations;
 mod handoff;
@@ -24,6 +25,7 @@ mod prefetch;
 mod range;
 mod read;
 mod resident;
+mod scan;
 mod snapshot;
 mod together;
 mod view;
@@ -39,7 +41,9 @@ pub use range::PinnedCut;
 pub(crate) use snapshot::view_of;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
-use crate::command::{Access, AtomicSettings, CommandError, EvaluationSettings, EventClass, Ownership, Plan, Settings};
+use crate::command::{
+    Access, AtomicSettings, CommandError, EvaluationSettings, EventClass, KeyTable, Ownership, Plan, Settings,
+};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
 use crate::env::memory::MemoryBudget;
@@ -72,6 +76,10 @@ pub struct Store {
     segments: Vec<Segment>,
     resident_trees: ResidentTrees,
     write_back: WriteBack,
+    /// An empty key table, which the next script round takes.
+    spare_table: Mutex<Option<KeyTable>>,
+    /// The length up to which a segment file can expect to stay in the page cache.
+    cache_share: u64,
     layout: Layout,
     pins: Pins,
     long_nodes: LongNodes,
@@ -109,6 +117,8 @@ impl Store {
         Store {
             data,
             write_back: WriteBack::new(MemoryBudget::of_process()),
+            spare_table: Mutex::default(),
+            cache_share: place.cache_share(),
             resident_trees: ResidentTrees::new(place.seed, MemoryBudget::of_process()),
             place,
             segments: cuts.map(|(number, cut)| Segment::waiting(SegmentId(number as u16), *cut)).collect(),
@@ -376,6 +386,11 @@ impl Store {
     /// Returns an estimate of the bytes of memory that the decoded collections take.
     pub fn resident_bytes(&self) -> u64 {
         self.resident_trees.memory() as u64
+    }
+
+    /// Returns the bytes in a segment's file.
+    pub fn segment_len(&self, segment: usize) -> u64 {
+        self.segments[segment].length()
     }
 
     /// Returns the current generation, length and totals of each segment's file, without the changes of dirty trees.

@@ -32,6 +32,8 @@ pub const SMALL_BUFFER: usize = 64 << 10;
 const LARGE_BUFFER: usize = 1 << 20;
 /// A computation claims its memory in steps of this many bytes, and the first step is free.
 pub const CLAIM_STEP: usize = 4 << 20;
+/// The heap is measured again once the claims add up to one part in this many of the budget.
+const UNMEASURED_PART: u64 = 64;
 /// After free memory was returned to the kernel, that is not tried again for this multiple of the time that it took.
 const TRIM_PAUSE_FACTOR: u32 = 4;
 
@@ -136,11 +138,14 @@ struct Heap {
     status: Option<File>,
     /// The bytes at the last measurement, plus those claimed since.
     estimate: u64,
+    /// The bytes that have been claimed since.
+    claimed: u64,
     next_trim: Instant,
 }
 
 static HEAP: LazyLock<Mutex<Heap>> = LazyLock::new(|| {
-    Mutex::new(Heap { status: File::open("/proc/self/status").ok(), estimate: 0, next_trim: Instant::now() })
+    let status = File::open("/proc/self/status").ok();
+    Mutex::new(Heap { status, estimate: 0, claimed: 0, next_trim: Instant::now() })
 });
 
 impl Heap {
@@ -153,7 +158,7 @@ impl Heap {
 
     /// Measures the heap. If it has more than `tolerated` bytes, first returns its free parts to the kernel.
     fn measure(&mut self, tolerated: u64) {
-        self.estimate = self.resident().unwrap_or(0);
+        (self.estimate, self.claimed) = (self.resident().unwrap_or(0), 0);
         let began = Instant::now();
         if self.estimate > tolerated && began >= self.next_trim {
             trim_heap();
@@ -161,6 +166,23 @@ impl Heap {
             self.estimate = self.resident().unwrap_or(0);
         }
     }
+}
+
+/// The bytes that the CPU loads together.
+pub const CACHE_LINE: usize = 64;
+
+/// Asks the CPU to load the cache line at `address`, and does not wait for it.
+#[inline(always)]
+#[allow(unsafe_code, reason = "the standard library has no stable form of it")]
+pub fn prefetch(address: *const u8) {
+    #[cfg(target_arch = "x86_64")]
+    {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        // SAFETY: a hint: it reads and writes nothing, and is ignored for an address that is not mapped.
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) };
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
 }
 
 /// Returns the free pages of the heap to the kernel. Other allocators than glibc's do that by themselves.
@@ -196,13 +218,14 @@ fn claim_from_heap(purpose: Purpose, old_len: usize, new_len: usize) -> Result<(
     let growth = (new_len - old_len) as u64;
     let tolerated = budget.max_heap(purpose, new_len).checked_sub(growth).ok_or(OutOfMemory(budget))?;
     let mut heap = HEAP.lock();
-    if heap.estimate > tolerated || growth > LARGE_BUFFER as u64 {
+    if heap.estimate > tolerated || heap.claimed + growth > budget.bytes() / UNMEASURED_PART {
         heap.measure(tolerated);
     }
     if heap.estimate > tolerated {
         return Err(OutOfMemory(budget));
     }
     heap.estimate += growth;
+    heap.claimed += growth;
     Ok(())
 }
 

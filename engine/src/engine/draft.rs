@@ -25,7 +25,7 @@ use super::Engine;
 use crate::command::FLUSH_ADVICE;
 use crate::command::{
     Command, CommandError, Context, Effect, Flush, Footprint, KeyTable, Limit, MAX_DRAFT_MEMORY, MAX_KEYS_PER_COMMAND,
-    MAX_WORK, Message, Plan, Reply, Stepwise, WriteKind, WriteSet,
+    MAX_WORK, Message, Plan, ReadTime, Reply, Stepwise, WriteKind, WriteSet,
 };
 use crate::env::memory::{self, CLAIM_STEP, MemoryBudget, OutOfMemory, Purpose};
 use crate::error::Fault;
@@ -91,6 +91,7 @@ impl DraftedChanges {
     /// Returns their collections to the store's cache. Call this only once all of the drafts have been executed.
     pub fn release(mut self, engine: &Engine) {
         engine.store.release_executed(&mut self.0, Instance::MAX);
+        engine.store.keep_table(*self.0);
     }
 }
 
@@ -157,6 +158,8 @@ pub struct Draft {
     memory: MemoryBudget,
     /// The bytes of the open transaction for which memory has been claimed.
     claimed: usize,
+    /// The time of the log before the draft, for as long as the draft could do without the log.
+    settled_ms: Option<u64>,
 }
 
 impl Draft {
@@ -165,18 +168,31 @@ impl Draft {
     pub fn new(engine: &Arc<Engine>, first: Revision, now_ms: u64, max_size: usize) -> Draft {
         let seed = engine.store.seed();
         let max_value_len = engine.format().shape.max_value_len as usize;
+        let context = Context { revision: first, now_ms, max_value_len };
         Draft {
             engine: Arc::downgrade(engine),
             seed,
             first,
-            steps: Stepwise::new(seed, Context { revision: first, now_ms, max_value_len }),
+            steps: Stepwise::new(seed, context, engine.store.empty_table(first)),
             conflicts: None,
             max_size,
             size: 0,
             keys: 0,
             memory: MemoryBudget::UNLIMITED,
             claimed: 0,
+            settled_ms: None,
         }
+    }
+
+    /// Sets the time of the log before a new draft, so that it can tell whether it [needs the log](Draft::needs_log).
+    pub fn set_settled_time(&mut self, settled_ms: u64) {
+        self.settled_ms = Some(settled_ms);
+    }
+
+    /// Returns whether its replies hold only once the log has its batch: it has writes, or it may have seen an expiry
+    /// that the log's time has not reached.
+    pub fn needs_log(&self) -> bool {
+        self.settled_ms.is_none()
     }
 
     /// Makes a new draft follow batches that are not executed yet. None of them may change the settings, or write keys
@@ -185,7 +201,7 @@ impl Draft {
         self.conflicts = Some(Conflicts { may_write, free: FxHashSet::default(), has_occurred: false });
         if let (Some(DraftedChanges(mut table)), Some(engine)) = (drafted, self.engine.upgrade()) {
             engine.store.release_executed(&mut table, executed);
-            self.steps.continue_on(*table);
+            engine.store.keep_table(self.steps.continue_on(*table));
         }
     }
 
@@ -275,10 +291,17 @@ impl Draft {
         let evaluated = match plan.footprint() {
             Footprint::Keys => {
                 engine.store.read_keys(self.steps.table(), &plan);
-                self.steps.evaluate(&plan, &view_of(&engine.store, &plan))
+                let (view, table) = (view_of(&engine.store, &plan), self.steps.table());
+                let doubts =
+                    |settled_ms| plan.keys().any(|key| table.doubts(key, &view, ReadTime { now_ms, settled_ms }));
+                self.settled_ms.take_if(|settled_ms| doubts(*settled_ms));
+                self.steps.evaluate(&plan, &view)
             }
             // Locking all segments would stop other clients' reads.
-            Footprint::Everything => self.steps.evaluate(&plan, &engine.store().pin(revision.instance(), now_ms)),
+            Footprint::Everything => {
+                self.settled_ms = None;
+                self.steps.evaluate(&plan, &engine.store().pin(revision.instance(), now_ms))
+            }
         };
         let (reply, is_write) = evaluated.map_err(|fault| engine.store().as_corruption(fault))?;
         if let Reply::Failed(error @ CommandError::NotServed(_)) = reply {
@@ -286,6 +309,7 @@ impl Draft {
         }
         let flush = if plan.footprint() == Footprint::Keys { None } else { plan.command().flush() };
         if is_write {
+            self.settled_ms = None;
             self.size += plan.size();
             self.keys += plan.key_count();
             self.steps.add(plan);
@@ -348,14 +372,14 @@ impl Draft {
         if !self.has_writes() {
             return Ok(None);
         }
-        self.steps.close(&|key| upgrade(&self.engine)?.store.contains(key)).map(Some)
+        self.steps.close(&|key| upgrade(&self.engine)?.store.contains_even_dirty(key)).map(Some)
     }
 
     /// Ends the draft, and encodes the changes of the closed transactions. The result is only for a batch that has all
     /// of them. Returns `None` if the open transaction has writes, or if the changes are large or include a flush.
     pub fn finish(self) -> Option<(Drafted, DraftedChanges)> {
         let (engine, context) = (self.engine.upgrade()?, Context { revision: self.first, ..self.context() });
-        let (write_set, table) = self.steps.finish(&|key| engine.store.contains(key))?;
+        let (write_set, table) = self.steps.finish(&|key| engine.store.contains_even_dirty(key))?;
         Some((Drafted { write_set, context }, DraftedChanges(Box::new(table))))
     }
 }

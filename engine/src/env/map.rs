@@ -20,7 +20,7 @@
 //! External truncation of a mapped file is fail-stop, and so is a read error: the process ends with SIGBUS, after
 //! [recording the file](super::read_errors).
 //!
-//! Because they need `unsafe`, the file also has prefetch hints (`Needed`), copy-on-write maps of index images
+//! Because they need `unsafe`, the file also has the ranges to prefetch (`Needed`), copy-on-write maps of index images
 //! (`PrivateBytes`), the memory of simulated files (`SharedMemory`), and the system call for writeback (`write_back`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
@@ -31,6 +31,7 @@ pub(crate) use growth::{Growth, MAX_POPULATE_STEP};
 use super::limits::Reservation;
 use super::mapped::MappedFile;
 use super::{BLOCK, DiskFile, Limits};
+use crate::env::memory::{CACHE_LINE, prefetch};
 use memmap2::{Advice, MmapMut, MmapRaw};
 use parking_lot::Mutex;
 use std::io;
@@ -589,8 +590,6 @@ impl Appender {
     }
 }
 
-const CACHE_LINE: usize = 64;
-
 /// A prefetch hint: an address range that is never dereferenced. The memory may be unmapped or reused by the time it is
 /// prefetched.
 #[derive(Clone, Copy)]
@@ -626,6 +625,21 @@ impl Needed {
         }
     }
 
+    /// Like [`Needed::load`], but only if one of the range's first two pages is not in memory. Returns whether it
+    /// has started a read.
+    pub fn load_if_cold(self) -> bool {
+        let (page_len, mut states) = (rustix::param::page_size(), [1_u8; 2]);
+        let skipped = self.address.addr() % page_len;
+        let (start, len) = (self.address.wrapping_sub(skipped).cast_mut(), (skipped + self.len).min(2 * page_len));
+        // SAFETY: the call writes one byte for each of at most two pages, and fails if they are not mapped.
+        let is_known = self.may_be_cold && unsafe { libc::mincore(start.cast(), len, states.as_mut_ptr()) } == 0;
+        let is_cold = is_known && states.iter().any(|state| state & 1 == 0);
+        if is_cold {
+            self.load();
+        }
+        is_cold
+    }
+
     /// Prefetches the range, so that its cache lines load in parallel instead of one dependent miss at a time.
     #[inline]
     pub fn ask(self) {
@@ -646,19 +660,6 @@ pub fn ask_for(needed: &[Needed]) {
             prefetch(address.wrapping_add(at));
         }
     }
-}
-
-/// Prefetches the cache line at `address`.
-#[inline]
-fn prefetch(address: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a hint: it reads and writes nothing, and is ignored for an address that is not mapped.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) };
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
 }
 
 /// A file's bytes in memory that can be changed without changing the file.

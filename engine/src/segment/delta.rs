@@ -1,10 +1,10 @@
 //! The delta: the keys of a segment's index that are not in its image.
 //!
-//! An entry has only the key's digest and a pointer to its newest record, so callers supply a closure that reads the
-//! key. Point reads use a hash table of digests. Key order is computed lazily: keys added since the last sort are
+//! An entry has only the key's digest, and the place and kind of its newest record, so callers supply a closure that
+//! reads the key. Point reads use a hash table of digests. Key order is computed lazily: keys added since the last sort are
 //! sorted and merged on demand, so writes do not pay for it. The delta takes about 33 bytes per key.
 
-use super::record::Pointer;
+use super::record::{Kind, Pointer};
 use crate::key::Key;
 use hashbrown::HashTable;
 use std::ops::Range;
@@ -13,9 +13,18 @@ use std::ops::Range;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeltaSlot(u32);
 
+/// The keys that a lookup considers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Among {
+    All,
+    /// Those that have not been deleted, so that a lookup of a deleted key reads no record.
+    Live,
+}
+
 #[derive(Clone, Copy)]
 struct DeltaEntry {
     digest: u32,
+    kind: Kind,
     newest: Pointer,
 }
 
@@ -45,12 +54,14 @@ impl Delta {
     pub fn find<E>(
         &self,
         digest: u32,
+        among: Among,
         mut is_it: impl FnMut(Pointer) -> Result<bool, E>,
     ) -> Result<Option<(DeltaSlot, Pointer)>, E> {
         let mut failure = None;
         let found = self.table.find(table_hash(digest), |&number| {
             let entry = self.entries[number as usize];
             entry.digest == digest
+                && (among == Among::All || entry.kind == Kind::Put)
                 && match is_it(entry.newest) {
                     Ok(is_it) => is_it,
                     Err(error) => {
@@ -66,17 +77,18 @@ impl Delta {
     }
 
     /// Inserts a key that is not yet in the delta.
-    pub fn insert(&mut self, digest: u32, pointer: Pointer) {
+    pub fn insert(&mut self, digest: u32, pointer: Pointer, kind: Kind) {
         let number = self.entries.len() as u32;
-        self.entries.push(DeltaEntry { digest, newest: pointer });
+        self.entries.push(DeltaEntry { digest, kind, newest: pointer });
         let entries = &self.entries;
         self.table.insert_unique(table_hash(digest), number, |&number| table_hash(entries[number as usize].digest));
         self.order.push(number);
     }
 
     /// Sets a key's newest record.
-    pub fn set(&mut self, slot: DeltaSlot, pointer: Pointer) {
-        self.entries[slot.0 as usize].newest = pointer;
+    pub fn set(&mut self, slot: DeltaSlot, pointer: Pointer, kind: Kind) {
+        let entry = &mut self.entries[slot.0 as usize];
+        (entry.newest, entry.kind) = (pointer, kind);
     }
 
     /// Iterates over each key's digest and newest record, in arbitrary order.

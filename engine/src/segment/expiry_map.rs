@@ -218,6 +218,13 @@ impl Segment {
         result
     }
 
+    /// Returns a time before which a search finds nothing, unless a write comes first.
+    pub(crate) fn next_expiry_ms(&self) -> u64 {
+        let Some(guard) = self.lock_installed() else { return 0 };
+        let map = &guard.installed().expiry_map;
+        if map.unmapped.is_empty() { map.earliest_ms } else { 0 }
+    }
+
     /// Returns the zone without the records that are both due and dead.
     fn search_zone(&self, file: &SegmentFile, zone: Zone, now_ms: u64, found: &mut ExpiredKeys) -> Result<Zone, Fault> {
         let (mut remaining, mut due) = (Zone::EMPTY, Vec::new());

@@ -89,7 +89,7 @@ impl Place {
 
     /// Returns the length up to which a segment file can expect to stay in the page cache. Keys are spread evenly, and
     /// a quarter of the memory is left for the indexes and the heap.
-    fn cache_share(&self) -> u64 {
+    pub(crate) fn cache_share(&self) -> u64 {
         self.environment.disk.limits().memory / 4 * 3 / u64::from(self.segments)
     }
 

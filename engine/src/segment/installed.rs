@@ -10,7 +10,7 @@
 //! appended.
 
 use super::backup_backed::whole_pages;
-use super::delta::{Delta, DeltaSlot};
+use super::delta::{Among, Delta, DeltaSlot};
 use super::expiry_map::ExpiryMap;
 use super::file::{AppendFile, RecordFile, SegmentFile};
 use super::image::{Image, ImageSlot};
@@ -189,11 +189,7 @@ impl Installed {
         if let Some(checksum) = image.needed_checksum(digest) {
             checksum.ask();
         }
-        let found = image.guess(digest).or_else(|| {
-            let Ok(found) = self.delta.find(digest, |_| Ok::<bool, Infallible>(true));
-            found.map(|(_, pointer)| pointer.offset())
-        });
-        match found {
+        match self.guess(digest) {
             Some(offset) if offset >= frozen || access == Access::Read => needed(appender.needed(offset, len)),
             None if access == Access::Read => {}
             Some(offset) => {
@@ -204,9 +200,29 @@ impl Installed {
         }
     }
 
+    /// Returns the probable offset of a key's record, without reading any.
+    #[inline]
+    fn guess(&self, digest: u32) -> Option<u64> {
+        self.image.borrow().guess(digest).or_else(|| {
+            let Ok(found) = self.delta.find(digest, Among::All, |_| Ok::<bool, Infallible>(true));
+            found.map(|(_, pointer)| pointer.offset())
+        })
+    }
+
+    /// Returns that offset, and a handle for reading the record without the lock.
+    pub(crate) fn probable_record(&self, hash: KeyHash) -> Option<(SegmentFile, u64)> {
+        self.guess(hash.digest()).and_then(|offset| Some((self.share()?, offset)))
+    }
+
     /// Finds a key's newest record. Candidates at or above the offset `whole_from` are prefetched in full.
     #[inline]
-    fn find(&self, hash: KeyHash, key: Key<'_>, whole_from: u64) -> Result<Option<(Found, Record<'_>)>, Fault> {
+    fn find(
+        &self,
+        hash: KeyHash,
+        key: Key<'_>,
+        among: Among,
+        whole_from: u64,
+    ) -> Result<Option<(Found, Record<'_>)>, Fault> {
         let file = &self.file;
         if !file.is_there() {
             return Ok(None);
@@ -226,7 +242,7 @@ impl Installed {
         };
         let found = match self.read_image(|image| image.find(hash.digest(), |pointer| Ok(is_it(pointer)?)))? {
             Some(slot) => Some(Found::Image(slot)),
-            None => self.delta.find(hash.digest(), &mut is_it)?.map(|(slot, _)| Found::Delta(slot)),
+            None => self.delta.find(hash.digest(), among, &mut is_it)?.map(|(slot, _)| Found::Delta(slot)),
         };
         Ok(found.zip(record))
     }
@@ -236,7 +252,7 @@ impl Installed {
         if let Some(slot) = self.read_image(|image| image.find(hash.digest(), |other| Ok(other == pointer)))? {
             return Ok(Some(Found::Image(slot)));
         }
-        let Ok(found) = self.delta.find(hash.digest(), |other| Ok::<_, Infallible>(other == pointer));
+        let Ok(found) = self.delta.find(hash.digest(), Among::All, |other| Ok::<_, Infallible>(other == pointer));
         Ok(found.map(|(slot, _)| Found::Delta(slot)))
     }
 
@@ -248,7 +264,14 @@ impl Installed {
     /// Returns a key's newest record, which may be a tombstone.
     #[inline]
     pub fn newest(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Record<'_>>, Fault> {
-        Ok(self.find(hash, key, u64::MAX)?.map(|(_, record)| record))
+        Ok(self.find(hash, key, Among::All, u64::MAX)?.map(|(_, record)| record))
+    }
+
+    /// Returns a key's newest record, unless that is a tombstone.
+    #[inline]
+    pub fn live(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Record<'_>>, Fault> {
+        let found = self.find(hash, key, Among::Live, u64::MAX)?;
+        Ok(found.map(|(_, record)| record).filter(|record| record.head.kind == Kind::Put))
     }
 
     /// Returns the newest records of all keys with this hash, including tombstones.
@@ -264,7 +287,7 @@ impl Installed {
             image.find::<ReadError>(hash.digest(), |pointer| Ok(look(pointer, &mut pointers)?))?;
             Ok(pointers)
         })?;
-        self.delta.find(hash.digest(), |pointer| look(pointer, &mut pointers))?;
+        self.delta.find(hash.digest(), Among::All, |pointer| look(pointer, &mut pointers))?;
         Ok(pointers)
     }
 
@@ -282,7 +305,7 @@ impl Installed {
         key: Key<'_>,
         is_checked: impl FnOnce(&Record<'_>) -> bool,
     ) -> Result<Option<Stored<'_>>, Fault> {
-        match self.find(hash, key, 0)? {
+        match self.find(hash, key, Among::Live, 0)? {
             Some((_, record)) if is_checked(&record) => Ok(record.stored_unverified()),
             Some((_, record)) => self.stored_of(&record),
             None => Ok(None),
@@ -347,7 +370,8 @@ impl Installed {
         absent: Absent,
     ) -> Result<(), Fault> {
         let (file, frozen) = (self.file.id(), frozen.max(self.given()));
-        let previous = self.find(hash, key, frozen)?.map(|(found, record)| (found, record.pointer, record.head));
+        let previous =
+            self.find(hash, key, Among::All, frozen)?.map(|(found, record)| (found, record.pointer, record.head));
         if head.kind == Kind::Tombstone
             && absent == Absent::Skip
             && previous.is_none_or(|(.., old)| old.kind == head.kind)
@@ -365,7 +389,7 @@ impl Installed {
                 self.zone_map.note(offset, head.revision.instance());
                 self.expiry_map.note(offset, head.due_at_ms(value));
                 self.count_overwritten(offset, key.space, Contribution::of(old, hash), Contribution::of(&head, hash));
-                self.set_newest(hash, Some((*found, *old_pointer)), pointer);
+                self.set_newest(hash, Some((*found, *old_pointer)), pointer, head.kind);
                 return Ok(());
             }
         }
@@ -395,8 +419,9 @@ impl Installed {
         let record = self.record(offset)?;
         self.stored_of(&record)?;
         let (head, pointer, end, hash) = (record.head, record.pointer, record.end(), self.hash(record.key));
-        let previous =
-            self.find(hash, record.key, u64::MAX)?.map(|(found, record)| (found, record.pointer, record.head));
+        let previous = self
+            .find(hash, record.key, Among::All, u64::MAX)?
+            .map(|(found, record)| (found, record.pointer, record.head));
         self.point_to(hash, previous, &head, pointer);
         Ok(end)
     }
@@ -421,7 +446,7 @@ impl Installed {
             let old = |found| self.follow(head.previous).map(|old| (found, old.pointer, old.head));
             self.point_to(hash, found.map(old).transpose()?, &head, pointer);
         } else {
-            self.set_newest(hash, found.map(|found| (found, head.previous)), pointer);
+            self.set_newest(hash, found.map(|found| (found, head.previous)), pointer, head.kind);
         }
         Ok(end)
     }
@@ -436,18 +461,18 @@ impl Installed {
     ) {
         let old = previous.map_or_else(Contribution::default, |(_, _, old)| Contribution::of(&old, hash));
         self.totals.replace(head.space, old, Contribution::of(head, hash));
-        self.set_newest(hash, previous.map(|(found, old, _)| (found, old)), pointer);
+        self.set_newest(hash, previous.map(|(found, old, _)| (found, old)), pointer, head.kind);
     }
 
     /// Like `point_to`, but leaves the totals alone.
-    fn set_newest(&mut self, hash: KeyHash, previous: Option<(Found, Pointer)>, pointer: Pointer) {
+    fn set_newest(&mut self, hash: KeyHash, previous: Option<(Found, Pointer)>, pointer: Pointer, kind: Kind) {
         self.last_indexed = self.last_indexed.max(pointer.offset());
         let old = previous.map_or(0, |(_, old)| old.to_bits());
         self.pointer_sum = self.pointer_sum.wrapping_sub(old).wrapping_add(pointer.to_bits());
         match previous {
             Some((Found::Image(slot), _)) => self.image.get_mut().set(slot, pointer),
-            Some((Found::Delta(slot), _)) => self.delta.set(slot, pointer),
-            None => self.delta.insert(hash.digest(), pointer),
+            Some((Found::Delta(slot), _)) => self.delta.set(slot, pointer, kind),
+            None => self.delta.insert(hash.digest(), pointer, kind),
         }
     }
 

@@ -12,12 +12,12 @@ use super::rebuild::ReadError;
 use super::record::{Pointer, Record};
 use crate::command::{Order, Range};
 use crate::error::Fault;
-use crate::key::{KeyHash, RECORD_HEAD_LEN, Space};
+use crate::key::{KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, Space};
 use crate::position::Instance;
 use std::ops::{self, Bound};
 
 /// Prefetch distance in records: about as many cache misses as a CPU core can overlap.
-const ASKED_AHEAD: usize = 4;
+const ASKED_AHEAD: usize = 8;
 
 /// Approximate number of image keys (40 KiB of the image) checked for changes per lock acquisition.
 const SIFTED_PER_LOCK: usize = 4096;
@@ -134,7 +134,13 @@ impl Installed {
     }
 
     /// Collects the pointers that [`Installed::scan_between`] would visit, without reading any record.
-    pub(crate) fn scan_step(&self, digests: ops::Range<u64>, limit: usize) -> Result<ScanStep, Fault> {
+    pub(crate) fn scan_step(&self, mut digests: ops::Range<u64>, limit: usize) -> Result<ScanStep, Fault> {
+        // The delta has no order of digests. They are spread evenly, so this many of them have about `limit` keys.
+        if let (imaged, added) = self.index_len()
+            && added > limit
+        {
+            digests.end = digests.end.min(digests.start + ((limit.max(1) as u64) << 32) / (imaged + added) as u64);
+        }
         let (mut pointers, wanted) = match u32::try_from(digests.start) {
             Ok(from) => {
                 let (pointers, covered) =
@@ -193,6 +199,16 @@ pub(crate) struct ScanStep {
 }
 
 impl ScanStep {
+    /// Returns the number of its records.
+    pub(crate) fn len(&self) -> usize {
+        self.pointers.len()
+    }
+
+    /// Returns the digest (at most 2^32) below which the scan is complete after this step.
+    pub(crate) fn end(&self) -> u64 {
+        self.wanted.end
+    }
+
     /// Visits the records. Returns the digest (at most 2^32) below which the scan is complete.
     pub(crate) fn read(
         &self,
@@ -213,9 +229,10 @@ impl ScanStep {
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
         let len = match reading {
-            Reading::Heads => RECORD_HEAD_LEN as u64,
+            Reading::Heads => RECORD_HEAD_LEN as u64 + 2 * RECORD_ALIGN,
             Reading::Records => self.usual_len,
         };
+        self.pointers.iter().take(ASKED_AHEAD).for_each(|pointer| ask(pointer.offset(), len));
         for (number, pointer) in self.pointers.iter().enumerate() {
             // Records are stored in write order, so these accesses are random.
             if let Some(later) = self.pointers.get(number + ASKED_AHEAD) {

@@ -2,14 +2,16 @@
 //! segments (a flush). A write set is a list of effects.
 //!
 //! `commit` first writes back the dirty trees that the effects replace, which locks their *stripes* (parts of the table
-//! of resident trees). It then locks the segments, and `apply` reserves the space and appends the records.
+//! of resident trees). It then locks the segments, and `apply` reserves the space and appends the records. A dirty tree
+//! that the effects only change [follows](super::dirty_copies) them instead.
 //! `count_work` adds up the work on collections, as an estimate of what a replay would take.
 
 use super::Store;
+use super::dirty_copies::continues;
 use super::view::Locked;
 use crate::command::{Effect, Plan};
 use crate::error::Fault;
-use crate::key::KeyBuf;
+use crate::key::{Key, KeyBuf, KeyHash};
 use crate::position::Revision;
 use crate::segment::{Absent, Content, Installed};
 use std::sync::atomic::Ordering;
@@ -30,7 +32,7 @@ pub(super) enum Revisions<'r> {
 impl Revisions<'_> {
     /// Returns the revision of an effect, and what it does if it deletes an absent key.
     #[inline]
-    fn of(self, index: usize) -> (Revision, Absent) {
+    pub(super) fn of(self, index: usize) -> (Revision, Absent) {
         match self {
             Revisions::One(revision) => (revision, Absent::Skip),
             Revisions::Each(revisions) => (revisions[index], Absent::Bury),
@@ -42,8 +44,17 @@ impl Store {
     /// Commits a write set that was computed without locks: on private trees, on a key table, or by the leader. No stripe
     /// may be locked.
     pub(super) fn commit(&self, effects: &[Effect], revisions: Revisions<'_>) -> Result<(), Fault> {
-        self.write_back_under(effects)?;
-        self.lock_and_apply(effects, revisions)
+        let continued = self.write_back_under(effects, revisions)?;
+        let stripes = self.resident_trees.lock_each(continued.iter().map(|(hash, ..)| *hash));
+        self.lock_and_apply(effects, revisions)?;
+        for (hash, key, index) in continued {
+            let stripe = stripes.iter().find(|stripe| stripe.covers(hash)).expect("the key's stripe is locked");
+            // The tree may have been written back, and evicted, since.
+            if let Some(resident) = stripe.find(hash, key).filter(|resident| resident.is_dirty()) {
+                self.follow(stripe, resident, (effects, revisions), index)?;
+            }
+        }
+        Ok(())
     }
 
     /// Locks the segments of some effects, and applies those. No dirty tree may depend on a record that they replace.
@@ -51,19 +62,31 @@ impl Store {
         if effects.is_empty() { Ok(()) } else { self.apply(self.lock_for_effects(effects)?, effects, revisions) }
     }
 
-    /// Writes back the trees whose heads a write set replaces (W3).
-    fn write_back_under(&self, effects: &[Effect]) -> Result<(), Fault> {
+    /// Writes back the trees whose heads a write set replaces (W3). Returns the keys of the dirty ones that it
+    /// continues, each with the index of its effect.
+    fn write_back_under<'e>(
+        &self,
+        effects: &'e [Effect],
+        revisions: Revisions<'_>,
+    ) -> Result<Vec<(KeyHash, Key<'e>, usize)>, Fault> {
+        let mut continued = Vec::new();
         if self.resident_trees.dirty_len() == 0 {
-            return Ok(());
+            return Ok(continued);
         }
-        for effect in effects {
-            let Some(key) = effect.key().map(KeyBuf::as_key) else { return self.write_back_all() };
+        for (index, effect) in effects.iter().enumerate() {
+            let Some(key) = effect.key().map(KeyBuf::as_key) else { return self.write_back_all().map(|()| Vec::new()) };
             let hash = key.space.is_database().then(|| self.hash(key));
             if let Some(hash) = hash.filter(|hash| self.resident_trees.may_be_dirty(*hash)) {
-                self.write_back_in(&self.resident_trees.lock(hash), hash, key)?;
+                let stripe = self.resident_trees.lock(hash);
+                match stripe.find(hash, key).filter(|resident| resident.is_dirty()) {
+                    Some(resident) if continues(resident, effect, revisions, index) => {
+                        continued.push((hash, key, index))
+                    }
+                    _ => self.write_back_in(&stripe, hash, key)?,
+                }
             }
         }
-        Ok(())
+        Ok(continued)
     }
 
     /// Counts what a replay of a command on collections would take: its work, and that of writing its effects.

@@ -2,7 +2,7 @@
 //!
 //! - A short, plain `SET` writes its record without an evaluation.
 //! - A command that needs no tree is evaluated and applied under the locks of its segments.
-//! - A short command on resident trees changes them [in place](super::in_place).
+//! - A short command or transaction on resident trees changes them [in place](super::in_place).
 //! - Any other becomes a write set, which is then [committed](Store::commit). The transactions of a script round
 //!   [share one](super::together).
 //!
@@ -11,7 +11,7 @@
 
 use super::Store;
 use super::commit::Revisions;
-use super::snapshot::with_nodes;
+use super::snapshot::{DirtyTrees, with_nodes};
 use super::view::Locked;
 use crate::command::{Action, Apply, Command, DatabaseCommand, KeyspaceCommand, Reply, evaluate_with_work};
 use crate::command::{
@@ -176,7 +176,10 @@ impl Store {
         if let Some(reply) = self.without_private_trees(plan, in_place, locked)? {
             return Ok(reply);
         }
-        let evaluated = self.with_trees(plan, |view, trees| evaluate(plan, view, context, Some(trees)))?;
+        // A hand-off may not have brought the anchor that leads to a dirty tree yet.
+        let is_copied = plan.command().is_transaction() && !self.is_adopting();
+        let dirty_trees = if is_copied { DirtyTrees::Copied } else { DirtyTrees::WrittenBack };
+        let evaluated = self.with_trees(plan, dirty_trees, |view, trees| evaluate(plan, view, context, Some(trees)))?;
         let ((Outcome { reply, effects, messages }, work), mut trees) =
             evaluated.expect("E1: no conflicting command runs at the same time");
         self.commit(&effects, Revisions::One(context.revision))?;
@@ -229,9 +232,10 @@ impl Store {
     pub(super) fn with_trees<T>(
         &self,
         plan: &Plan,
+        dirty_trees: DirtyTrees,
         evaluate: impl Fn(&dyn View, &mut PrivateTrees) -> Result<T, Fault>,
     ) -> Result<Option<(T, PrivateTrees)>, Fault> {
-        with_nodes(self, plan, |view| {
+        with_nodes(self, plan, dirty_trees, |view| {
             let mut trees = self.resident_trees.take_clean(plan.keys().map(|it| (it.key, it.hash)));
             Ok((evaluate(view, &mut trees)?, trees))
         })
@@ -252,7 +256,7 @@ impl Store {
 
     /// Evaluates a command without any effect, to learn from [`Fault::Missing`] which records it needs.
     pub fn dry_run(&self, plan: &Plan, context: Context) -> Result<(), Fault> {
-        with_nodes(self, plan, |view| evaluate(plan, view, context)).map(drop)
+        with_nodes(self, plan, DirtyTrees::WrittenBack, |view| evaluate(plan, view, context)).map(drop)
     }
 
     /// Evaluates a write on the current state without changing it, and returns the bytes of its records. Returns `None`
@@ -260,7 +264,8 @@ impl Store {
     pub fn measure_write(&self, plan: &Plan, now_ms: u64) -> Option<u64> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
         let context = Context { revision: Instance::MAX.revision(0), now_ms, max_value_len };
-        let (outcome, _) = with_nodes(self, plan, |view| evaluate_locally(plan, view, context, None)).ok()??;
+        let evaluate = |view: &dyn View| evaluate_locally(plan, view, context, None);
+        let (outcome, _) = with_nodes(self, plan, DirtyTrees::WrittenBack, evaluate).ok()??;
         let is_complete = !matches!(outcome.reply, Reply::Failed(CommandError::OutOfMemory(_)));
         is_complete.then(|| outcome.effects.iter().map(Effect::record_len).sum())
     }

@@ -1,4 +1,4 @@
-//! Runs a single command or local read directly on the resident trees of its keys, in three steps:
+//! Runs a command, transaction or local read directly on the resident trees of its keys, in three steps:
 //!
 //! 1. `with_loans` locks the keys' *stripes*, the parts of the table of resident trees, and lends each tree to an
 //!    [`Attempt`]. A *loan* records the command's changes, and undoes them when it is dropped without a commit.
@@ -7,8 +7,7 @@
 //! 3. A write commits the attempt, which calls `StoreLender`. Before the trees keep their changes, that holds the disk
 //!    space to write them back (W2), and writes the command's other changes (its *effects*) to the segments.
 //!
-//! For a key without a resident tree, the command uses a private one, which may become resident afterwards. A
-//! transaction never runs here.
+//! For a key without a resident tree, the command uses a private one, which may become resident afterwards.
 
 use super::Store;
 use super::commit::Revisions;
@@ -22,6 +21,9 @@ use crate::error::Fault;
 use crate::key::KeyHash;
 use crate::position::Revision;
 use smallvec::SmallVec;
+
+/// The most keys that a transaction may name to run in place, as often as it names them.
+const MAX_TRANSACTION_KEYS: usize = 256;
 
 /// A resident tree that is lent. Dropping this updates the table's counts of memory and dirty bytes. The loan of its
 /// tree must end before that.
@@ -117,7 +119,8 @@ impl Store {
         plan: &Plan,
         run: impl FnOnce(&Attempt<'_, Snapshot<'_>>, &[TreeInUse<'_>]) -> Result<Option<Reply>, Fault>,
     ) -> Result<Option<Reply>, Fault> {
-        if plan.key_count() > MAX_LOANS || plan.footprint() != Footprint::Keys || plan.command().is_transaction() {
+        let max_keys = if plan.command().is_transaction() { MAX_TRANSACTION_KEYS } else { MAX_LOANS };
+        if plan.key_count() > max_keys || plan.footprint() != Footprint::Keys {
             return Ok(None);
         }
         let records = &Snapshot::beside_loans(self, plan);
@@ -137,7 +140,7 @@ impl Store {
                 (&several_loans[..], &several_trees[..])
             }
         };
-        if loans.is_empty() { Ok(None) } else { run(&Attempt { loans, records }, trees) }
+        if (1..=MAX_LOANS).contains(&loans.len()) { run(&Attempt { loans, records }, trees) } else { Ok(None) }
     }
 
     /// Holds the disk space that the changed trees lack, and applies a command's effects. Returns the bytes of that

@@ -58,7 +58,11 @@ impl Store {
                 }
                 Ok(self.locked(SmallVec::inline([guard])))
             }
-            _ => self.lock_each(&mut plan.hashes().map(segment_of).collect::<SmallVec<_, 4>>()),
+            _ => {
+                let locked = self.lock_each(&mut plan.hashes().map(segment_of).collect::<SmallVec<_, 4>>())?;
+                self.prefetch_locked(&locked, plan);
+                Ok(locked)
+            }
         }
     }
 
@@ -81,7 +85,7 @@ impl Store {
     /// Locks all segments, at a moment at which they have all that the command reads. No stripe may be locked.
     pub(super) fn lock_all(&self, plan: &Plan) -> Result<Locked<'_>, Fault> {
         // A scan reads only the names, types and expiries of keys, which are always current (W1).
-        let is_scan = matches!(plan.command().unnamed_keys(), Some(Keys::Scan(_)));
+        let is_scan = plan.command().is_scan();
         let stripes = if is_scan { Vec::new() } else { self.lock_clean_stripes()? };
         let guards = (0..self.segments.len()).map(|index| self.lock_segment(index));
         let mut guards: SmallVec<SegmentGuard<'_>, 1> = guards.collect::<Result<_, _>>()?;

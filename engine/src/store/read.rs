@@ -4,11 +4,12 @@
 //! read of one first writes the tree back, or looks at the tree itself.
 
 use super::Store;
+use super::scan::Scanning;
+use super::snapshot::DirtyTrees;
 use crate::command::{Command, Head, MAX_WRITTEN_LEN, Plan, ReadTime, Reply, Size, Stored, read_local};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, ValueType};
 use crate::position::Revision;
-use crate::segment::Kind;
 use std::time::Duration;
 
 /// An estimate waits this long for a resident tree, and otherwise uses the stored head.
@@ -51,12 +52,22 @@ impl Store {
     #[inline(always)]
     fn read_served(&self, plan: &Plan, time: ReadTime) -> Result<Option<Reply>, Fault> {
         let max_value_len = self.data.format.shape.max_value_len as usize;
+        if plan.command().is_scan() {
+            // `RANDOMKEY` may take several steps. Only one state can prove that there is no key.
+            match read_local(plan, &Scanning(self), time, max_value_len, None)? {
+                Some(Reply::Null) => {}
+                reply => return Ok(reply),
+            }
+        }
         let in_place = || Ok(self.read_in_place(plan, time)?.map(Some));
         let locked = || read_local(plan, &self.lock_for(plan)?, time, max_value_len, None);
         if let Some(reply) = self.without_private_trees(plan, in_place, locked)? {
             return Ok(reply);
         }
-        let read = self.with_trees(plan, |view, trees| read_local(plan, view, time, max_value_len, Some(trees)))?;
+        // Writes may overtake a long read, but those in place leave the records alone.
+        let read = self.with_trees(plan, DirtyTrees::WrittenBack, |view, trees| {
+            read_local(plan, view, time, max_value_len, Some(trees))
+        })?;
         let Some((reply, mut trees)) = read else { return Ok(None) };
         self.resident_trees.keep(&mut trees);
         self.resident_trees.keep_within_limit();
@@ -99,11 +110,7 @@ impl Store {
     /// Returns whether a key has a version, even an expired one, without reading or verifying the value.
     pub(crate) fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
         let hash = self.hash(key);
-        Ok(self
-            .lock_segment_of(hash)?
-            .installed()
-            .newest(hash, key)?
-            .is_some_and(|record| record.head.kind == Kind::Put))
+        Ok(self.lock_segment_of(hash)?.installed().live(hash, key)?.is_some())
     }
 
     /// Returns the size of a key's value, even if it has expired, without reading a string's value. The size is 0 if
@@ -123,11 +130,10 @@ impl Store {
             let value_len = self.data.format.shape.max_value_len as usize;
             return Size { value_len, unseen_len: MAX_WRITTEN_LEN as u64, ..Size::default() };
         };
-        let stored =
-            guard.installed().newest(hash, key).ok().flatten().and_then(|record| match record.head.value_type {
-                ValueType::String => record.stored_unverified(),
-                _ => record.stored().ok()?,
-            });
+        let stored = guard.installed().live(hash, key).ok().flatten().and_then(|record| match record.head.value_type {
+            ValueType::String => record.stored_unverified(),
+            _ => record.stored().ok()?,
+        });
         stored.map_or_else(Size::default, |stored| self.size_of_version(stored))
     }
 

@@ -28,17 +28,23 @@ const MAX_ATTEMPTS: usize = 3;
 struct Held<'c> {
     key: Key<'c>,
     revision: Revision,
+    source: Source,
+}
+
+enum Source {
     /// The handle keeps the record from being updated in place.
-    file: SegmentFile,
-    pointer: Pointer,
-    is_verified: Cell<bool>,
+    Record { file: SegmentFile, pointer: Pointer, is_verified: Cell<bool> },
+    /// The head of a dirty tree, and its version without that value.
+    Dirty(Box<(Vec<u8>, Stored<'static>)>),
 }
 
 /// How a snapshot treats the dirty trees of its keys.
-#[derive(Clone, Copy)]
-enum DirtyTrees {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DirtyTrees {
     /// It writes them back first (W3).
     WrittenBack,
+    /// It [copies](super::dirty_copies) from them. Nothing may write to the keys meanwhile.
+    Copied,
     /// The command has them on loan, and does not read their records.
     Lent,
 }
@@ -59,6 +65,7 @@ pub(super) struct Snapshot<'a> {
 pub(super) fn with_nodes<T>(
     store: &Store,
     plan: &Plan,
+    dirty_trees: DirtyTrees,
     evaluate: impl Fn(&dyn View) -> Result<T, Fault>,
 ) -> Result<Option<T>, Fault> {
     let mut attempts = 0;
@@ -66,7 +73,7 @@ pub(super) fn with_nodes<T>(
         if attempts == MAX_ATTEMPTS {
             return Ok(None);
         }
-        let snapshot = Snapshot::new(store, plan);
+        let snapshot = Snapshot::new(store, plan, dirty_trees);
         snapshot.records()?;
         match evaluate(&snapshot) {
             Err(Fault::Missing(_)) if snapshot.is_outdated() => attempts += 1,
@@ -83,22 +90,23 @@ pub(super) fn with_nodes<T>(
 /// Returns a view of a command's keys and their nodes, which looks nothing up until it is used. It is consistent only
 /// while nothing writes to those keys.
 pub(crate) fn view_of<'a>(store: &'a Store, plan: &'a Plan) -> impl View + 'a {
-    Snapshot::new(store, plan)
+    Snapshot::new(store, plan, DirtyTrees::Copied)
 }
 
 impl<'a> Snapshot<'a> {
-    fn new(store: &'a Store, plan: &'a Plan) -> Snapshot<'a> {
-        Snapshot { store, plan, dirty_trees: DirtyTrees::WrittenBack, records: OnceCell::new() }
+    #[inline]
+    fn new(store: &'a Store, plan: &'a Plan, dirty_trees: DirtyTrees) -> Snapshot<'a> {
+        Snapshot { store, plan, dirty_trees, records: OnceCell::new() }
     }
 
     /// Returns the snapshot for a command that runs in place. It has locked its keys' *stripes*, the parts of the table
     /// of resident trees, and has borrowed those trees.
     #[inline]
     pub(super) fn beside_loans(store: &'a Store, plan: &'a Plan) -> Snapshot<'a> {
-        Snapshot { store, plan, dirty_trees: DirtyTrees::Lent, records: OnceCell::new() }
+        Snapshot::new(store, plan, DirtyTrees::Lent)
     }
 
-    /// Returns the revision of a key's newest record, which may be a tombstone.
+    /// Returns the revision of a key's newest record. That of a tombstone may be left out.
     pub(super) fn revision(&self, hash: KeyHash, key: Key<'_>) -> Result<Option<Revision>, Fault> {
         // A single key has no others to be consistent with.
         if self.plan.key_count() == 1 {
@@ -118,19 +126,34 @@ impl<'a> Snapshot<'a> {
             return Ok(records);
         }
         let Snapshot { store, plan, .. } = *self;
-        let locked = match self.dirty_trees {
-            DirtyTrees::WrittenBack => store.lock_for(plan)?,
-            DirtyTrees::Lent => store.lock_segments_of_keys(plan)?,
-        };
         let mut keys: SmallVec<(Key<'a>, KeyHash), 2> = plan.keys().map(|it| (it.key, it.hash)).collect();
-        let mut records = SmallVec::new();
+        let (mut records, mut dirty) = (SmallVec::new(), Vec::new());
         keys.sort_unstable();
         keys.dedup();
+        for &(key, hash) in keys.iter().filter(|_| self.dirty_trees == DirtyTrees::Copied) {
+            dirty.extend(store.with_dirty_head(
+                hash,
+                key,
+                |Stored { value_type, value, revision, expires_at_ms }| {
+                    let version = Stored { value_type, value: &[], revision, expires_at_ms };
+                    Held { key, revision, source: Source::Dirty(Box::new((value.to_vec(), version))) }
+                },
+            )?);
+        }
+        let locked = match self.dirty_trees {
+            DirtyTrees::WrittenBack => store.lock_for(plan)?,
+            DirtyTrees::Copied | DirtyTrees::Lent => store.lock_segments_of_keys(plan)?,
+        };
+        let mut dirty = dirty.into_iter().peekable();
         for (key, hash) in keys {
             let installed = locked.guard(hash).installed();
-            if let Some((record, file)) = installed.newest(hash, key)?.and_then(|it| Some((it, installed.share()?))) {
-                let (revision, pointer) = (record.head.revision, record.pointer);
-                records.push(Held { key, revision, file, pointer, is_verified: Cell::new(false) });
+            if let Some(head) = dirty.next_if(|head| head.key == key) {
+                records.push(head);
+            } else if let Some((record, file)) =
+                installed.live(hash, key)?.and_then(|it| Some((it, installed.share()?)))
+            {
+                let source = Source::Record { file, pointer: record.pointer, is_verified: Cell::new(false) };
+                records.push(Held { key, revision: record.head.revision, source });
             }
         }
         Ok(self.records.get_or_init(|| records))
@@ -155,13 +178,21 @@ impl View for Snapshot<'_> {
     }
 
     fn stored(&self, key: Key<'_>) -> Result<Option<Stored<'_>>, Fault> {
-        let Some(Held { file, pointer, is_verified, .. }) = self.find(key)? else { return Ok(None) };
-        let record = file.follow(*pointer)?;
-        // A failed check aborts the command.
-        if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
+        match self.find(key)?.map(|held| &held.source) {
+            None => Ok(None),
+            Some(Source::Dirty(head)) => Ok(Some(Stored { value: &head.0, ..head.1 })),
+            Some(Source::Record { file, pointer, is_verified }) => {
+                let record = file.follow(*pointer)?;
+                // A failed check aborts the command.
+                if is_verified.replace(true) { Ok(record.stored_unverified()) } else { file.stored(&record) }
+            }
+        }
     }
 
     fn fetch(&self, key: Key<'_>, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        if self.dirty_trees == DirtyTrees::Copied && self.store.with_dirty_node(key, visit)? {
+            return Ok(());
+        }
         self.store.read(key, 0, |stored| {
             if let Some(stored) = stored {
                 self.store.long_nodes.note(key, stored.value.len());
@@ -174,6 +205,10 @@ impl View for Snapshot<'_> {
         if key.space.is_database() && self.records.get().is_some() {
             return Ok(self.stored(key)?.is_some());
         }
-        self.store.contains(key)
+        if self.dirty_trees == DirtyTrees::Copied {
+            self.store.contains_even_dirty(key)
+        } else {
+            self.store.contains(key)
+        }
     }
 }

@@ -40,6 +40,7 @@ impl Store {
         self.commit_together(&write_set)?;
         table.take_trees().for_each(|tree| self.resident_trees.add(tree));
         self.resident_trees.keep_within_limit();
+        self.keep_table(table);
         Ok(count)
     }
 
@@ -55,7 +56,7 @@ impl Store {
         let plans = plans.take_while(|plan| {
             WriteSet::accepts(plan) && (is_in_order || !plan.is_blind()) && self.check_served(plan).is_ok()
         });
-        let (mut table, mut write_set) = (KeyTable::new(self.seed(), context.revision), WriteSet::default());
+        let (mut table, mut write_set) = (self.empty_table(context.revision), WriteSet::default());
         let mut count = 0;
         for (plan, index) in plans.zip(context.revision.index()..=u16::MAX) {
             let context = Context { revision: context.revision.instance().revision(index), ..context };
@@ -68,11 +69,25 @@ impl Store {
                 break;
             }
         }
-        Some(Evaluated { write_set: write_set.finish(&mut table, &|key| self.contains(key)).ok()?, table, count })
+        let write_set = write_set.finish(&mut table, &|key| self.contains_even_dirty(key)).ok()?;
+        Some(Evaluated { write_set, table, count })
     }
 
-    /// Copies the keys of a command into a table that lacks them, and moves their resident trees there. Nothing may
-    /// write to those keys while the table is in use.
+    /// Returns an empty table whose open transaction has this revision. It has the memory of an earlier one.
+    pub(crate) fn empty_table(&self, revision: Revision) -> KeyTable {
+        let mut table = self.spare_table.lock().take().unwrap_or_else(|| KeyTable::new(self.seed(), revision));
+        table.reset(revision);
+        table
+    }
+
+    /// Keeps the memory of a table for the next one.
+    pub(crate) fn keep_table(&self, mut table: KeyTable) {
+        table.reset(Revision::ZERO);
+        *self.spare_table.lock() = Some(table);
+    }
+
+    /// Copies the keys of a command into a table that lacks them, and moves their clean resident trees there.
+    /// Nothing may write to those keys while the table is in use.
     #[inline]
     pub(crate) fn read_keys(&self, table: &mut KeyTable, plan: &Plan) {
         for PlannedKey { key, hash, .. } in plan.keys() {
@@ -84,11 +99,11 @@ impl Store {
     }
 
     fn read_key(&self, table: &mut KeyTable, hash: KeyHash, key: Key<'_>) -> Result<(), Fault> {
-        if self.resident_trees.may_be_dirty(hash) {
-            self.write_back_in(&self.resident_trees.lock(hash), hash, key)?;
+        if self.with_dirty_head(hash, key, |head| table.add_read(hash, key, Some(head)))?.is_some() {
+            return Ok(());
         }
         let guard = self.lock_segment_of(hash)?;
-        let stored = match guard.installed().newest(hash, key)? {
+        let stored = match guard.installed().live(hash, key)? {
             Some(record) if record.head.value_len > MAX_COPIED_LEN => return Ok(()),
             Some(record) => guard.installed().stored_of(&record)?,
             None => None,
@@ -140,7 +155,7 @@ impl Store {
     fn visible_changes<'w>(&self, write_set: &'w WriteSet) -> BTreeMap<Option<Key<'w>>, (&'w Effect, Revision)> {
         let changes = write_set.effects.iter().zip(write_set.revisions.iter().copied());
         let is_visible = |effect: &Effect| match effect {
-            Effect::Delete { key } => self.contains(key.as_key()).unwrap_or(false),
+            Effect::Delete { key } => self.contains_even_dirty(key.as_key()).unwrap_or(false),
             Effect::Put { .. } | Effect::Flush => true,
         };
         let visible = changes.filter(|(effect, _)| is_visible(effect));

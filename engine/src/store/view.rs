@@ -1,5 +1,5 @@
 //! A command's view of the state: the segments that it touches, locked. This file also has the cursors and limits of
-//! `SCAN`, which pinned cuts share.
+//! `SCAN`, which the other views share.
 
 use super::Store;
 use super::range::merge;
@@ -8,7 +8,7 @@ use crate::command::{EvaluationSettings, MAX_KEY_LEN, Order, Range};
 use crate::command::{RangeView, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
-use crate::segment::{Kind, SegmentGuard};
+use crate::segment::SegmentGuard;
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ const PASSED_PER_KEY: usize = 1 << 10;
 const MAX_PASSED: usize = 64 << 10;
 /// A scan ends once its keys have this many bytes. It checks that after about `KEYS_PER_STEP` keys, which have at most
 /// as many bytes again.
-const MAX_SCANNED_BYTES: usize = 16 << 20;
+pub(super) const MAX_SCANNED_BYTES: usize = 16 << 20;
 const KEYS_PER_STEP: usize = MAX_SCANNED_BYTES / MAX_KEY_LEN;
 
 /// Locked segments. They are locked in ascending order to prevent deadlock.
@@ -42,7 +42,9 @@ impl<'s> Locked<'s> {
         if matches!(&self.guards[..], [only] if only.id() == id) {
             return 0;
         }
-        match self.guards.binary_search_by_key(&id, SegmentGuard::id) {
+        // The segments' addresses ascend like their ids, and comparing them reads no segment.
+        let wanted = std::ptr::from_ref(&self.store.segments[id.index()]);
+        match self.guards.binary_search_by_key(&wanted, |guard| std::ptr::from_ref(guard.segment())) {
             Ok(position) => position,
             Err(_) => panic!("a command touches segment {id}, which is not in its footprint"),
         }
@@ -100,7 +102,7 @@ impl View for Locked<'_> {
 
     fn contains(&self, key: Key<'_>) -> Result<bool, Fault> {
         let hash = self.hash(key);
-        Ok(self.guard(hash).installed().newest(hash, key)?.is_some_and(|record| record.head.kind == Kind::Put))
+        Ok(self.guard(hash).installed().live(hash, key)?.is_some())
     }
 
     fn ranges(&self) -> Option<&dyn RangeView> {
@@ -179,6 +181,12 @@ impl Tally {
     pub(super) fn add(&mut self, key: Key<'_>) {
         self.found += 1;
         self.bytes += key.name.len();
+    }
+
+    /// Counts records that have not been read, from an index in which `keys` of `all` are keys of the space.
+    pub(super) fn estimate(&mut self, records: usize, keys: usize, all: usize) {
+        let found = ((records * keys + all / 2) / all).min(records);
+        (self.found, self.passed) = (self.found + found, self.passed + records - found);
     }
 }
 

@@ -4,8 +4,9 @@
 //!   of those are written at once, so the counts of keys and the search for expired keys need no write-back.
 //! - **W2.** The segments hold disk space for all dirty records (S4), so a write-back cannot find the disk full.
 //! - **W3.** Whatever reads a collection's records, or replaces its head, begins with a write-back: a command with a
-//!   private tree, a cut, a pin, a walk over a range, and a hand-off's receiver. At any other time, a write-back
-//!   changes nothing that a command can observe.
+//!   private tree, a cut, a pin, a walk over a range, and a hand-off's receiver. Only a key table
+//!   [copies the dirty tree](super::dirty_copies) instead. At any other time, a write-back changes nothing that a
+//!   command can observe.
 //!
 //! ```text
 //! usual limit --prepare_cut--> low limit: commands and further calls write back in slices --cut--> usual limit
@@ -15,6 +16,7 @@
 //! of the table of resident trees, with its own lock.
 
 use super::Store;
+use super::dirty_copies::MAX_WRITTEN_BACK_LEN;
 use super::resident::{Resident, StripeGuard};
 use crate::command::DirtyRecord;
 use crate::env::memory::MemoryBudget;
@@ -53,6 +55,11 @@ impl WriteBack {
 
     pub(super) fn dirtied(&self) -> u64 {
         self.dirtied.load(Ordering::Relaxed)
+    }
+
+    /// Returns the most dirty bytes of a tree that is written back for a key table. Only tests have a limit that lowers it.
+    pub(super) fn max_written_back_len(&self) -> u64 {
+        MAX_WRITTEN_BACK_LEN.min(self.max_dirty_len.load(Ordering::Relaxed) / 64)
     }
 
     fn limit(&self) -> u64 {

@@ -255,6 +255,12 @@ impl Command {
         matches!(self.unnamed_keys(), Some(Keys::Range(_) | Keys::Scan(_) | Keys::Database))
     }
 
+    /// Returns whether this command itself is `SCAN` or `RANDOMKEY`.
+    #[inline]
+    pub fn is_scan(&self) -> bool {
+        matches!(self.action, Action::Database(DatabaseCommand::Scan { .. } | DatabaseCommand::RandomKey { .. }))
+    }
+
     /// Returns the keys of a command on whole databases or on ranges.
     #[inline]
     pub fn unnamed_keys(&self) -> Option<Keys<'_>> {

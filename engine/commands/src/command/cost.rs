@@ -20,9 +20,10 @@
 //! *destination*, as in `COPY`; its other keys are *sources*. An element takes one *entry* of its tree, or two if it is
 //! indexed, as in a sorted set.
 
-use super::action::Command;
+use super::action::{Action, Command};
 use super::description::{Access, CostModel, Footprint, Reach, Usage, WorstCase, WriteKind};
 use super::evaluation::tree::WORK_PER_ENTRY;
+use super::family::dump::Contents;
 use super::family::library::MAX_LIBRARIES_LEN;
 use super::family::script_index::{INDEX_NAME, MAX_CLASS_LEN};
 use super::plan::{Part, Plan, PlannedKey};
@@ -35,6 +36,10 @@ use std::collections::HashMap;
 
 /// The most bytes in the [size](Plan::size) of a small write.
 const SMALL_WRITE_LEN: u64 = 1024;
+/// The most commands in a transaction whose cost can be bounded without sizes.
+const FEW_PARTS: usize = 16;
+/// The work of adding an element to a new collection.
+const WORK_PER_RESTORED: u64 = 1 << 10;
 /// Visiting this many elements is too cheap to be worth looking up a collection's size.
 const FEW_ELEMENTS: u64 = 4;
 /// The least work of a command that visits a whole collection. Writes in flight may have made it much larger, so a
@@ -75,8 +80,6 @@ pub struct Cost {
     pub max_reply_bytes: usize,
     /// The value bytes that it writes without carrying them.
     pub rewritten_bytes: usize,
-    /// The bytes of the collections that it moves to other keys without visiting them.
-    pub moved_bytes: usize,
     /// Its units of [work](MAX_WORK), which also exceed the bytes of any reply that is computed.
     pub work: u64,
     /// Whether it comes so near a limit that it should go to the leader, which evaluates it on a draft like a script.
@@ -135,6 +138,8 @@ pub struct Growth {
     pub longest: u64,
     /// Whether one of them has the disk space to remove any elements. Each element can be removed only once.
     pub covers_removals: bool,
+    /// The largest collection that one of them puts under the key, such as by renaming it.
+    pub collection: Size,
 }
 
 impl Growth {
@@ -152,6 +157,7 @@ impl Growth {
             added: self.added + other.added,
             longest: self.longest.max(other.longest),
             covers_removals: self.covers_removals || other.covers_removals,
+            collection: self.collection.or_collection(other.collection),
         }
     }
 }
@@ -181,6 +187,16 @@ impl Size {
     pub fn of_string(value_len: usize) -> Size {
         Size { value_len, ..Size::default() }
     }
+
+    /// Returns a size that also covers a collection.
+    fn or_collection(self, other: Size) -> Size {
+        Size {
+            elements: self.elements.max(other.elements),
+            data_len: self.data_len.max(other.data_len),
+            longest_leaf: self.longest_leaf.max(other.longest_leaf),
+            ..self
+        }
+    }
 }
 
 /// What an estimate knows about the state.
@@ -209,6 +225,7 @@ struct Value {
 
 impl Value {
     fn new(size: Size, growth: Growth, max_value_len: u64) -> Value {
+        let size = size.or_collection(growth.collection);
         // Nodes have headers, padding and links.
         let nodes_len = (size.data_len + size.elements * ELEMENT_OVERHEAD) * 3 / 2;
         let head = (size.value_len as u64).max(growth.longest).min(max_value_len);
@@ -245,40 +262,45 @@ impl CostModel {
 }
 
 impl Plan {
-    /// Returns the command's only part, if it writes little more than it carries in any state, and returns no value.
+    /// Returns whether the command writes little more than it carries in any state, and returns no value.
     #[inline]
-    fn bounded_part(&self) -> Option<&Part> {
-        let [part] = self.parts() else { return None };
-        let is_bounded = !part.cost.depends_on_sizes()
-            && matches!(part.cost.worst_case, WorstCase::None)
-            && !part.has_destination
-            && part.key_count <= FEW_ELEMENTS as usize
-            && self.footprint() == Footprint::Keys;
-        (is_bounded && !self.command().is_transaction()).then_some(part)
+    fn is_bounded(&self) -> bool {
+        let is_bounded = |part: &Part| {
+            !part.cost.depends_on_sizes()
+                && matches!(part.cost.worst_case, WorstCase::None)
+                && !part.has_destination
+                && part.key_count <= FEW_ELEMENTS as usize
+        };
+        self.parts().len() <= FEW_PARTS && self.parts().iter().all(is_bounded) && self.footprint() == Footprint::Keys
     }
 
     /// Returns the demand of a small write. It has no other cost, and its growth is not tracked by key.
     #[inline]
     pub fn fixed_demand(&self) -> Option<Demand> {
         let size = self.size() as u64;
-        let part = self.bounded_part().filter(|_| size <= SMALL_WRITE_LEN)?;
-        let (keys, kind) = (part.key_count as u64, self.write_kind());
-        let (nodes, excess) = match part.reach.entries_per_element() {
-            None => (0, Excess::None),
-            Some(entries) => {
-                let path = HEAD_LEN + entries * (part.cost.elements.max(1) + PATH_NODES) * NODE_LEN;
-                (keys * (path + 2 * entries * size), Excess::Rewrite)
-            }
-        };
+        if size > SMALL_WRITE_LEN || !self.is_bounded() {
+            return None;
+        }
         // The command's bytes count once for the WAL, and once for the segments.
-        Some(Demand { disk: 2 * size + keys * record_len(0, 0) + nodes, memory: size, worst_case: 0, kind, excess })
+        let (mut disk, mut excess) = (2 * size, Excess::None);
+        for part in self.parts() {
+            let keys = part.key_count as u64;
+            disk += keys * record_len(0, 0);
+            if let Some(entries) = part.reach.entries_per_element() {
+                let path = HEAD_LEN + entries * (part.cost.elements.max(1) + PATH_NODES) * NODE_LEN;
+                (disk, excess) = (disk + keys * (path + 2 * entries * size), Excess::Rewrite);
+            }
+        }
+        Some(Demand { disk, memory: size, worst_case: 0, kind: self.write_kind(), excess })
     }
 
     /// Returns a cost that holds in any state, if the command has one that is of any use.
     pub fn upper_bound(&self, max_value_len: usize) -> Option<(Cost, KeyGrowth)> {
         let largest = Size { value_len: HEAD_LEN as usize, elements: 1 << 32, data_len: 1 << 40, ..Size::default() };
         let sizes = Sizes { max_value_len, look_up: &|_| (largest, Growth::default()), small_writes_len: 0 };
-        self.bounded_part().map(|_| self.cost(&sizes))
+        // Only the real sizes can tell whether a transaction must become a call.
+        let bound = self.is_bounded().then(|| self.cost(&sizes));
+        bound.filter(|(cost, _)| !(cost.is_large && self.command().is_transaction()))
     }
 
     /// Estimates the command's cost in a state, and how it grows keys.
@@ -379,12 +401,16 @@ impl<'c> Estimator<'_, 'c> {
         let earlier = self.earlier.as_ref().and_then(|earlier| earlier.get(&key).copied());
         let small_len = self.sizes.small_writes_len;
         let added = if is_on_elements { small_len * 3 / 2 } else { 0 };
-        let small = Growth { added, longest: small_len.min(SMALL_WRITE_LEN), covers_removals: false };
+        let small = Growth { added, longest: small_len.min(SMALL_WRITE_LEN), ..Growth::default() };
         Value::new(size, in_flight.and(small).and(earlier.unwrap_or_default()), self.max_value_len)
     }
 
     fn grow(&mut self, key: PlannedKey<'c>, growth: Growth) {
-        if growth.added == 0 && growth.longest <= SHORT_STRING && !growth.covers_removals {
+        if growth.added == 0
+            && growth.longest <= SHORT_STRING
+            && !growth.covers_removals
+            && growth.collection.elements == 0
+        {
             return;
         }
         // No command writes more, and a chain of unions must not overflow.
@@ -409,13 +435,18 @@ impl<'c> Estimator<'_, 'c> {
         let values: SmallVec<Value, 2> =
             keys.iter().filter(|_| needs_sizes).map(|key| self.value(key.key, is_on_elements)).collect();
         if part.cost.depends_on_sizes() {
-            self.add_work(&part.cost, &values, destination.is_some_and(|key| key.key.space != Space::DELIVERIES));
+            self.add_work(&part.cost, &values);
         }
         let Some(carried) = carried else { return };
         // A script or another replica's client may enlarge the source before the copy is ordered.
         if destination.is_some() && part.usage.access() == Access::Read {
             self.margin += self.max_value_len;
             self.excess = Excess::Copy;
+        }
+        if let Action::Dump(restore) = &command.action
+            && let Some(contents) = restore.contents()
+        {
+            return self.add_restored(keys[0], carried, contents);
         }
         match (command.pairs(), entries) {
             _ if part.reach == Reach::Nothing => {}
@@ -442,8 +473,23 @@ impl<'c> Estimator<'_, 'c> {
         });
     }
 
+    /// Adds a `RESTORE` whose payload is small.
+    fn add_restored(&mut self, key: PlannedKey<'c>, carried: u64, Contents { elements, len }: Contents) {
+        // A node that has just been split is half empty, and a head may be padded to twice its length.
+        let data_len = len + elements * INDEXED_OVERHEAD;
+        self.written += 2 * data_len + NODE_LEN;
+        add_up_to(&mut self.cost.rewritten_bytes, len.saturating_sub(carried), MAX_WRITTEN_LEN);
+        self.cost.work = self.cost.work.saturating_add(elements * WORK_PER_RESTORED).min(MAX_WORK);
+        if data_len > SMALL_WRITE_LEN {
+            self.grow(
+                key,
+                Growth { collection: Size { elements, data_len, ..Size::default() }, ..Growth::replaces(len) },
+            );
+        }
+    }
+
     /// Adds the reply, the work and the rewritten bytes of a part whose sources have these values.
-    fn add_work(&mut self, model: &CostModel, values: &[Value], has_destination: bool) {
+    fn add_work(&mut self, model: &CostModel, values: &[Value]) {
         let cost = &mut self.cost;
         let (mut lens, mut longest_source) = (SmallVec::<usize, 2>::new(), 0);
         for &Value { size, growth, .. } in values {
@@ -461,9 +507,6 @@ impl<'c> Estimator<'_, 'c> {
                 let longest = visited.saturating_mul(size.longest_leaf).min(size.data_len);
                 add_up_to(&mut cost.reply_bytes, present + in_flight, MAX_REPLY_LEN);
                 add_up_to(&mut cost.max_reply_bytes, longest.max(present).max(growth.longest), MAX_REPLY_LEN);
-            }
-            if has_destination && model.elements == 0 && model.rewrites.is_some() {
-                add_up_to(&mut cost.moved_bytes, size.data_len, MAX_REPLY_LEN);
             }
             if model.is_scattered {
                 add_up_to(
@@ -513,15 +556,31 @@ impl<'c> Estimator<'_, 'c> {
             self.excess = self.excess.max(Excess::Rewrite);
         }
         let padded = cost.rewrites.map(|len| len.min(self.max_value_len));
-        let len = carried + padded.map_or(0, |padded| rewritten.max(padded));
+        let mut len = carried + padded.map_or(0, |padded| rewritten.max(padded));
+        if let (Some(chunks), [value @ Value { size: Size { is_chunked: true, .. }, .. }]) = (cost.chunks, values) {
+            // Another write may replace or delete the string first, so the rest of it needs disk space too.
+            let added = padded.unwrap_or(0).saturating_sub(value.size.value_len as u64);
+            let changed = len.min(carried + added + u64::from(chunks) * CHUNK_LEN as u64);
+            self.margin += (len - changed) * (CHUNK_LEN as u64 + CHUNK_OVERHEAD) / CHUNK_LEN as u64;
+            self.rewritten_nodes += (u64::from(chunks) + 1) * (CHUNK_OVERHEAD + PATH_NODES * NODE_LEN);
+            len = changed;
+        }
         self.written += len;
-        // Even a chunked string counts in full, because another write may replace or delete it first.
         let max_value_len = self.max_value_len as usize;
         if padded.is_some() && len >= min_chunked_len(max_value_len) as u64 {
             self.rewritten_nodes += len.div_ceil(chunk_len(max_value_len) as u64) * CHUNK_OVERHEAD + 2 * NODE_LEN;
             self.scratch = self.scratch.max(len);
         }
         match (destination, sources, padded) {
+            // A collection that is renamed keeps its nodes.
+            (Some(destination), ..)
+                if let ([source], 0) = (values, cost.elements)
+                    && source.size.elements > 0 =>
+            {
+                let data_len = source.size.data_len.max(source.growth.longest) + source.growth.added;
+                let collection = Size { data_len, ..source.size };
+                self.grow(destination, Growth { collection, ..Growth::replaces(source.head) });
+            }
             (Some(destination), ..) => self.grow(destination, Growth::replaces(moved)),
             (None, [key], Some(padded)) => {
                 self.grow(*key, Growth { added: carried, longest: padded, ..Growth::default() })

@@ -126,6 +126,10 @@ pub(super) fn evaluate_within(
         && budget.records_len() > limit
         && let Ok(outcome) = &mut result
     {
+        if command.is_transaction() && budget.is_brief() {
+            // Only its effects tell what a transaction writes, and changes in place have none.
+            return Err(Fault::Missing(Vec::new()));
+        }
         enforce_reservation(command, budget, limit, outcome);
     }
     result

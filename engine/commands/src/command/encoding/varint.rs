@@ -54,7 +54,7 @@ pub(in crate::command) fn write_bytes<'o>(out: &'o mut [u8], bytes: &[u8]) -> &'
 }
 
 /// Removes a number from the start of `input`. Returns `None` if it is incomplete or too long.
-#[inline]
+#[inline(always)]
 pub(in crate::command) fn take(input: &mut &[u8]) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);
     loop {
@@ -67,14 +67,14 @@ pub(in crate::command) fn take(input: &mut &[u8]) -> Option<u64> {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(in crate::command) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = take(input)?;
     input.split_off(..len as usize)
 }
 
 /// Returns the range of the byte string whose length is at `offset`. The range may end beyond `input`.
-#[inline]
+#[inline(always)]
 pub(in crate::command) fn bytes_at(input: &[u8], offset: usize) -> Option<Range<usize>> {
     let first = *input.get(offset)?;
     if first < 0x80 {

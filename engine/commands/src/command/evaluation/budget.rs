@@ -61,10 +61,16 @@ impl Budget {
     /// keep a journal. If it needs more, it fails at a limit, and must be repeated with the budget as it was before.
     #[inline(always)]
     pub(in crate::command) fn briefly<T>(&mut self, evaluate: impl FnOnce(&mut Budget) -> T) -> T {
-        self.brief_until = self.total().saturating_add(CLAIM_STEP as u64);
+        let outer = self.brief_until;
+        self.brief_until = outer.min(self.total().saturating_add(CLAIM_STEP as u64));
         let result = evaluate(self);
-        self.brief_until = u64::MAX;
+        self.brief_until = outer;
         result
+    }
+
+    /// Returns whether this is within [`Budget::briefly`].
+    pub(in crate::command) fn is_brief(&self) -> bool {
+        self.brief_until != u64::MAX
     }
 
     #[inline(always)]

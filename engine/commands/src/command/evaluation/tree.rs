@@ -12,9 +12,8 @@
 //! A command [opens](Tree::open) a tree, changes it in memory, and [saves](OpenTree::save) it. It gets one of two kinds,
 //! and cannot tell which:
 //!
-//! - A **resident** tree is [borrowed](Loan) from the store, or from the key table of a transaction. Saving encodes
-//!   nothing. The store or table commits the changes, which makes the tree *dirty*, or rolls them back. It writes a
-//!   dirty tree back later.
+//! - A **resident** tree is [borrowed](Loan) from the store, or from a key table. Saving encodes nothing. The store or
+//!   table commits the changes, which makes the tree *dirty*, or rolls them back. It writes a dirty tree back later.
 //! - A **private** tree starts from current records, and is dropped if the command fails. Saving it turns each changed
 //!   node into one effect.
 //!
@@ -48,6 +47,7 @@ pub use check::{CheckError, check_collection};
 pub(in crate::command) use comparison::{RankChange, StoredTree};
 pub use loan::Loan;
 pub use loan::LoanState;
+pub(in crate::command) use node::compare_keys;
 pub(in crate::command) use open::OpenTree;
 pub use orphan::OrphanPart;
 pub(in crate::command) use orphan::reap;
@@ -62,7 +62,7 @@ use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType, record_len};
 use crate::position::Revision;
 use node::Node;
-use nodes::Nodes;
+use nodes::{Nodes, Unwritten};
 use records::{HAS_FIELD_EXPIRY, HAS_NODES, encode_padded, malformed, padded_len};
 use search::{PaidLeaves, Step};
 use smallvec::SmallVec;
@@ -118,6 +118,8 @@ pub struct Tree {
     old_metadata: Option<Metadata>,
     /// The branches that its last descent has passed.
     path: Vec<Step>,
+    /// Whether it has looked for a key in a root without an index.
+    was_searched: bool,
     paid_leaves: PaidLeaves,
 }
 
@@ -137,14 +139,19 @@ impl Tree {
             edit: Edit::Unchanged,
             old_metadata: None,
             path: Vec::new(),
+            was_searched: false,
             paid_leaves: PaidLeaves::default(),
         })
     }
 
-    /// Decodes a head for the command with the revision `now`.
+    /// Decodes a head for the command with the revision `now`. That is zero for a read outside the log, which usually
+    /// passes the entries of a small collection at most once, and so gets a root without an index.
     pub(in crate::command) fn decode(owner: Key<'_>, stored: Stored<'_>, now: Revision) -> Result<Box<Tree>, Fault> {
         let head = Head::decode(stored.value).ok_or_else(|| malformed(owner.name))?;
-        let root = Node::decode(head.root).filter(|(root, _)| root.is_leaf() == head.tree.is_none());
+        let root = match head.entries_in_root(stored.value_type).filter(|_| now == Revision::ZERO) {
+            Some(len) => Node::unindexed_leaf(head.root, len).map(|root| (root, len.get().into())),
+            None => Node::decode(head.root).filter(|(root, _)| root.is_leaf() == head.tree.is_none()),
+        };
         let (root, len) = root.ok_or_else(|| malformed(owner.name))?;
         let (Head { elements, data_len, field_expiry, .. }, expires_at_ms) = (head, stored.expires_at_ms);
         let mut tree = Tree::empty(owner, stored.value_type);
@@ -332,6 +339,44 @@ impl Tree {
             let (key, held) = (self.owner.as_key(), self.head_held);
             visit(DirtyRecord { key, value: Some(value), value_type, revision, expires_at_ms, held })
         })
+    }
+
+    /// Returns its id, if it has nodes.
+    #[inline]
+    pub fn id(&self) -> Option<TreeId> {
+        self.nodes.tree()
+    }
+
+    /// Visits the current record of one of its nodes, if that is dirty.
+    pub fn with_dirty_node(&self, number: u64, visit: &mut dyn FnMut(Stored<'_>)) -> Result<(), Fault> {
+        self.nodes.visit_record(Unwritten::Node(number), &mut Vec::new(), &mut |record| {
+            let DirtyRecord { value, value_type, revision, expires_at_ms, .. } = record;
+            visit(Stored { value_type, value: value.unwrap_or_default(), revision, expires_at_ms });
+            Ok(())
+        })
+    }
+
+    /// Becomes the later version that a private copy has written as effects: this head, and the nodes in `written`,
+    /// each with its revision if it was deleted. The other nodes stay as dirty as they are. `release` gets each record
+    /// that no longer needs disk space, and the bytes that were held for it.
+    ///
+    /// # Errors
+    /// The head is malformed, or `release` has failed.
+    pub fn follow(
+        &mut self,
+        head: Stored<'_>,
+        written: impl Iterator<Item = (NodeId, Option<Revision>)>,
+        mut release: impl FnMut(Key<'_>, u64) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let Tree { revision, summary, metadata, nodes, .. } = *Tree::decode(self.owner.as_key(), head, head.revision)?;
+        (self.revision, self.summary, self.metadata) = (revision, summary, metadata);
+        self.nodes.take_root(nodes);
+        for (node, deleted_at) in written {
+            if let held @ 1.. = self.nodes.forget(node.number(), deleted_at) {
+                release(node.key(), held)?;
+            }
+        }
+        release(self.owner.as_key(), std::mem::take(&mut self.head_held))
     }
 
     /// Visits the records that a write-back would write.

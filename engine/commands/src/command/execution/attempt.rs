@@ -5,8 +5,8 @@
 //!                         '----------------------'--> any failure: drop the loans, which restores the trees
 //! ```
 //!
-//! An attempt leaves no trace if the command takes long, fails after a change, lacks a node, or changes what the
-//! records must show at once (W1). The lender then evaluates the command with *private* trees, whose changes become
+//! An attempt leaves no trace if the command takes long, fails after a change, lacks a node, or creates or
+//! deletes a tree (W1). The lender then evaluates the command with *private* trees, whose changes become
 //! ordinary effects, and gets the same outcome (T3).
 
 use crate::command::evaluation::tree::{Loan, LoanState};
@@ -20,7 +20,7 @@ use crate::key::Key;
 use crate::position::Revision;
 use std::sync::Arc;
 
-/// The most keys of a command that runs in place.
+/// The most trees of a command that runs in place.
 pub const MAX_LOANS: usize = 32;
 
 /// The owner of the trees of an attempt. It knows a tree by the index of its loan.
@@ -52,17 +52,29 @@ pub(super) fn needs_private_trees(result: &Result<Outcome, Fault>) -> bool {
 impl<R> Attempt<'_, R> {
     /// Makes the changes to all trees final, or to none. Returns `false` if the outcome needs private trees.
     #[inline(always)]
-    pub fn commit(&self, lender: &mut impl Lender, outcome: &Outcome, revision: Revision) -> Result<bool, Fault> {
+    pub fn commit(&self, lender: &mut impl Lender, outcome: &mut Outcome, revision: Revision) -> Result<bool, Fault> {
+        self.loans.iter().for_each(Loan::join_parts);
         if !self.loans.iter().all(|loan| loan.can_commit(outcome)) {
             return Ok(false);
         }
+        for loan in self.loans.iter().filter(|loan| loan.must_write_head()) {
+            outcome.effects.push(loan.head_effect());
+        }
         lender.prepare(self.loans, &outcome.effects)?;
         for (index, loan) in self.loans.iter().enumerate() {
+            let mut has_written_head = loan.must_write_head();
             if loan.state() != LoanState::Unchanged {
                 loan.commit(revision);
                 lender.note_change(index);
             } else if let Some(expires_at_ms) = outcome.effects.iter().find_map(|effect| loan.expiry_set_by(effect)) {
-                lender.release(index, loan.commit_expiry(revision, expires_at_ms))?;
+                has_written_head = !loan.is_lent_on();
+                if loan.is_lent_on() {
+                    outcome.effects.retain(|effect| loan.expiry_set_by(effect).is_none());
+                }
+                loan.commit_expiry(revision, expires_at_ms);
+            }
+            if has_written_head {
+                lender.release(index, loan.note_written_head())?;
             }
         }
         Ok(true)

@@ -11,6 +11,9 @@
 //! as a single command does on the store's, so one that fails leaves no trace. A command that cannot finish in place is
 //! evaluated again, after its trees have been written back to the table's records.
 //!
+//! The base may also be an attempt, in which the store has lent its trees to a transaction. The table lends those on to
+//! each command, and has no slots for them. If a command cannot finish in place then, the whole attempt ends.
+//!
 //! Commands belong to the *open* transaction, which is the latest. The table cannot undo a command that has succeeded.
 //! To discard a transaction, drop the table.
 //!
@@ -41,6 +44,7 @@ use std::cell::RefCell;
 const MAX_DECODED: usize = 2;
 /// A table that copies keys is that of a script round, and starts with this capacity.
 const USUAL_SLOTS: usize = 200;
+const MAX_KEPT_SLOTS: usize = 4096;
 /// The table copies no more keys from its base once they take this many bytes.
 const MAX_READ_LEN: usize = 4 << 20;
 
@@ -205,6 +209,16 @@ impl KeyTable {
         }
     }
 
+    /// Empties the table for transactions from this revision on. It keeps its memory, unless that is unusually much.
+    pub fn reset(&mut self, revision: Revision) {
+        let KeyTable { mut slots, mut index, .. } = std::mem::replace(self, KeyTable::new(self.seed, revision));
+        if slots.capacity() <= MAX_KEPT_SLOTS {
+            slots.clear();
+            index.clear();
+            (self.slots, self.index) = (slots, index);
+        }
+    }
+
     #[inline]
     fn find(&self, hash: KeyHash, key: Key<'_>) -> Option<usize> {
         self.index.find(hash.get(), |at| self.slots[*at].key.as_key() == key).copied()
@@ -237,7 +251,7 @@ impl KeyTable {
 
     /// Copies the version that a key has in the base. The key must have no slot.
     pub fn add_read(&mut self, hash: KeyHash, key: Key<'_>, stored: Option<Stored<'_>>) {
-        if self.slots.is_empty() {
+        if self.slots.capacity() == 0 {
             self.slots.reserve(USUAL_SLOTS);
             self.index = HashTable::with_capacity(USUAL_SLOTS);
         }
@@ -321,6 +335,7 @@ impl KeyTable {
         let earlier_work = budget.all_work();
         let applied = match self.evaluate_in_place(part, base, context, budget)? {
             Some(applied) => applied,
+            None if part.keys().any(|it| base.loan(it.key).is_some()) => return Err(Fault::Missing(Vec::new())),
             None => self.evaluate_on_records(part.keys(), part.names_all_keys(), base, |view, trees| {
                 evaluate_part(part.command, view, context, budget, Some(trees))
             })?,
@@ -349,7 +364,12 @@ impl KeyTable {
         }
         // The number of each slot whose tree is lent, and the bytes of that tree's dirty records before the command.
         let mut lent = SmallVec::<(usize, u64), 2>::new();
+        let mut borrowed = SmallVec::<&Loan<'_>, 2>::new();
         for PlannedKey { key, hash, .. } in part.keys() {
+            if let Some(loan) = base.loan(key) {
+                borrowed.extend(borrowed.iter().all(|other| other.key() != key).then_some(loan));
+                continue;
+            }
             let mut found = self.find(hash, key);
             if part.reaches_nodes() && part.key_count() <= MAX_DECODED {
                 found = self.decode_tree(found, key, base, context.revision);
@@ -360,11 +380,11 @@ impl KeyTable {
                 lent.push((at, tree.borrow().held()));
             }
         }
-        if lent.is_empty() {
+        if lent.is_empty() && borrowed.is_empty() {
             return Ok(None);
         }
         let (before, mut private) = (budget.clone(), PrivateTrees::default());
-        let Some((outcome, has_changed_tree)) = self.lend(&lent, base, |view| {
+        let Some((outcome, has_changed_tree)) = self.lend(&lent, &borrowed, base, |view| {
             budget.briefly(|budget| evaluate_part(part.command, view, context, budget, Some(&mut private)))
         })?
         else {
@@ -399,12 +419,13 @@ impl KeyTable {
         Some(at)
     }
 
-    /// Lends the trees of these slots to `evaluate`. If its outcome can take effect in place, commits the loans, and
-    /// returns it and whether any tree has changed.
+    /// Lends the trees of these slots, and those that are `borrowed` from the base, to `evaluate`. If its outcome can
+    /// take effect in place, commits the loans, and returns it and whether any tree has changed.
     #[inline]
-    fn lend(
-        &self,
+    fn lend<'a>(
+        &'a self,
         lent: &[(usize, u64)],
+        borrowed: &[&'a Loan<'a>],
         base: &dyn View,
         evaluate: impl FnOnce(&dyn View) -> Result<Outcome, Fault>,
     ) -> Result<Option<(Outcome, bool)>, Fault> {
@@ -412,12 +433,13 @@ impl KeyTable {
         for Slot { key, tree, .. } in lent.iter().map(|(at, _)| &self.slots[*at]) {
             loans.push(Loan::new(key.as_key(), tree.as_ref().expect("a lent slot has a tree")));
         }
+        loans.extend(borrowed.iter().map(|loan| loan.lend_on()));
         let (attempt, mut lender) = (Attempt { loans: &loans, records: &self.over(base) }, TableLender::default());
-        let outcome = match evaluate(&attempt) {
+        let mut outcome = match evaluate(&attempt) {
             ref result if needs_private_trees(result) => return Ok(None),
             result => result?,
         };
-        if !attempt.commit(&mut lender, &outcome, self.revision)? {
+        if !attempt.commit(&mut lender, &mut outcome, self.revision)? {
             return Ok(None);
         }
         Ok(Some((outcome, lender.has_changed_tree)))

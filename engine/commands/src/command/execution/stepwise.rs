@@ -65,12 +65,12 @@ pub struct Stepwise {
 }
 
 impl Stepwise {
-    /// Opens the first transaction, for keys that are hashed with `seed`.
-    pub fn new(seed: u64, context: Context) -> Stepwise {
+    /// Opens the first transaction on an empty table, for keys that are hashed with `seed`.
+    pub fn new(seed: u64, context: Context, table: KeyTable) -> Stepwise {
         Stepwise {
             seed,
             context,
-            table: KeyTable::new(seed, context.revision),
+            table,
             closed: WriteSet::default(),
             is_torn: false,
             budget: Budget::new(context.max_value_len),
@@ -84,10 +84,10 @@ impl Stepwise {
         }
     }
 
-    /// Continues the table of earlier transactions. Nothing may have been evaluated yet.
-    pub fn continue_on(&mut self, mut table: KeyTable) {
+    /// Continues the table of earlier transactions. Nothing may have been evaluated yet. Returns the empty table.
+    pub fn continue_on(&mut self, mut table: KeyTable) -> KeyTable {
         table.begin_transaction(self.context.revision);
-        self.table = table;
+        std::mem::replace(&mut self.table, table)
     }
 
     /// Returns the table, so that the caller can copy a command's keys into it.

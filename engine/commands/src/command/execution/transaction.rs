@@ -55,6 +55,8 @@ impl Transaction {
         }
         let (replies, messages) = match self.evaluate_on(&mut table, plan, view, context, budget)? {
             Ending::Commit { replies, messages } => (replies, messages),
+            // The trees that it has borrowed may have changes, which only the end of the attempt undoes.
+            Ending::Cancel(_) if budget.is_brief() => return Err(Fault::Missing(Vec::new())),
             Ending::Cancel(reply) => return Ok(Outcome::without_effect(reply)),
         };
         table.write_back_all();
@@ -93,6 +95,8 @@ impl Transaction {
             }
             let Applied { reply, messages: own_messages, .. } = match table.evaluate(part, base, context, budget) {
                 Ok(applied) => applied,
+                // An attempt in place is repeated with private trees anyway.
+                Err(fault) if budget.is_brief() => return Err(fault),
                 Err(mut fault) => {
                     table.write_back_all();
                     // During a hand-off, find the nodes that the later commands lack too, to fetch all at once.

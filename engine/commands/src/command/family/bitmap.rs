@@ -5,7 +5,7 @@ mod fields;
 
 pub use fields::{Field, FieldAction, FieldEncoding, Overflow};
 
-use super::chunks::{len_of, read, read_all, string};
+use super::chunks::{for_each_part, len_of, read, string};
 use crate::command::description::{CostModel, Description, Keys, KindRule, Reach, Usage};
 use crate::command::evaluation::view::Stored;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -160,11 +160,18 @@ fn count(cx: &mut Evaluation<'_>, key: &[u8], range: BitRange) -> Evaluated<i64>
     let selection = Selection::new(len_of(stored), range).filter(|_| !range.is_inverted_from_end());
     let Some(Selection { offsets, masks }) = selection else { return Ok(0) };
     cx.spend(Limit::Work, offsets.len() as u64)?;
-    let bytes = read(cx, key, stored, offsets)?;
+    let (mut count, mut first, mut last) = (0, None, 0);
+    for_each_part(cx, key, stored, offsets, &mut |part| {
+        (count, first, last) = (count + ones(part), first.or(part.first().copied()), *part.last().unwrap_or(&last));
+    })?;
+    Ok(count - ones(&[first.unwrap_or(0) & !masks[0], last & !masks[1]]))
+}
+
+/// Counts the bits that are set.
+fn ones(bytes: &[u8]) -> i64 {
     let (words, rest) = bytes.as_chunks::<8>();
-    let ones = |bytes: &[u8]| bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
     let in_words: i64 = words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum();
-    Ok(in_words + ones(rest) - ones(&[bytes[0] & !masks[0], bytes[bytes.len() - 1] & !masks[1]]))
+    in_words + rest.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>()
 }
 
 fn find(cx: &mut Evaluation<'_>, key: &[u8], stored: Stored<'_>, bit: bool, range: BitRange) -> Evaluated<i64> {
@@ -221,13 +228,16 @@ fn combined(
         result[..lens().min().unwrap_or(0)].fill(0xff);
     }
     for (key, stored) in operands {
-        let operand = read_all(cx, key, *stored)?;
-        let pairs = result.iter_mut().zip(&*operand);
-        match operator {
-            BitOperator::And => pairs.for_each(|(byte, other)| *byte &= other),
-            BitOperator::Or | BitOperator::Not => pairs.for_each(|(byte, other)| *byte |= other),
-            BitOperator::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
-        }
+        let mut offset = 0;
+        for_each_part(cx, key, *stored, 0..usize::MAX, &mut |part| {
+            let pairs = result[offset..].iter_mut().zip(part);
+            match operator {
+                BitOperator::And => pairs.for_each(|(byte, other)| *byte &= other),
+                BitOperator::Or | BitOperator::Not => pairs.for_each(|(byte, other)| *byte |= other),
+                BitOperator::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+            }
+            offset += part.len();
+        })?;
     }
     if operator == BitOperator::Not {
         result.iter_mut().for_each(|byte| *byte = !*byte);

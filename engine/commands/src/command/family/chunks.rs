@@ -15,6 +15,7 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::range::Order;
 use crate::command::sizes::{chunk_len, min_chunked_len};
 use crate::key::ValueType;
+use crate::version::ClusterVersion;
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -53,9 +54,27 @@ pub(super) fn read<'a>(
 ) -> Evaluated<Cow<'a, [u8]>> {
     let Some(stored) = stored else { return Ok(Cow::Borrowed(&[])) };
     if stored.value_type == ValueType::ChunkedString {
-        return cx.on_chunks(|cx| Chunks::open(cx, key, stored)?.read(cx, offsets)).map(Cow::Owned);
+        let mut bytes = Vec::with_capacity(clamped(offsets.clone(), stored.value_len()).len());
+        for_each_part(cx, key, Some(stored), offsets, &mut |part| bytes.extend_from_slice(part))?;
+        return Ok(bytes.into());
     }
     Ok(Cow::Borrowed(&stored.value[clamped(offsets, stored.value.len())]))
+}
+
+/// Like [`read`], but visits the bytes where they are, in consecutive parts.
+pub(super) fn for_each_part(
+    cx: &mut Evaluation<'_>,
+    key: &[u8],
+    stored: Option<Stored<'_>>,
+    offsets: Range<usize>,
+    visit: &mut dyn FnMut(&[u8]),
+) -> Evaluated<()> {
+    match stored {
+        Some(stored) if stored.value_type == ValueType::ChunkedString => {
+            cx.on_chunks(|cx| Chunks::open(cx, key, stored)?.for_each_part(cx, offsets, visit))
+        }
+        _ => read(cx, key, stored, offsets).map(|bytes| visit(&bytes)),
+    }
 }
 
 /// Returns the value of a string that is a decimal 64-bit integer.
@@ -75,8 +94,11 @@ pub(super) fn put_expiry(
     expires_at_ms: u64,
 ) -> Evaluated<()> {
     // If a client follows each `SET` with an `EXPIRE`, chunks would gain nothing, and leave a tree to free each time.
+    // A batch may end between the two, or have other clients' commands between them.
     let is_just_written = cx.context.revision.get().saturating_sub(stored.revision.get()) <= 1;
-    if stored.value_type == ValueType::String && is_worth_chunking(cx, stored.value.len()) && !is_just_written {
+    let is_first_expiry = stored.expires_at_ms == 0 && stored.revision.is_shortly_before(cx.context.revision);
+    let stays_plain = is_just_written || is_first_expiry && cx.version() >= ClusterVersion::V10;
+    if stored.value_type == ValueType::String && is_worth_chunking(cx, stored.value.len()) && !stays_plain {
         return put_chunked(cx, key, Cow::Borrowed(stored.value), expires_at_ms);
     }
     cx.put(key, stored.value_type, Bytes::copy_from_slice(stored.value), expires_at_ms)
@@ -85,7 +107,7 @@ pub(super) fn put_expiry(
 /// Returns whether a change to a plain string of `len` bytes converts it. Only the keys of a database can own a tree.
 fn is_worth_chunking(cx: &Evaluation<'_>, len: usize) -> bool {
     #[cfg(any(test, feature = "testing"))]
-    if cx.version() >= crate::version::ClusterVersion::Next {
+    if cx.version() >= ClusterVersion::Next {
         return false;
     }
     len >= min_chunked_len(cx.context.max_value_len) && cx.database.is_database()
@@ -219,18 +241,23 @@ impl<'a> Chunks<'a> {
         Ok(Chunks { tree, chunk_len, changed: BTreeMap::new() })
     }
 
-    fn read(mut self, cx: &mut Evaluation<'_>, offsets: Range<usize>) -> Evaluated<Vec<u8>> {
+    fn for_each_part(
+        mut self,
+        cx: &mut Evaluation<'_>,
+        offsets: Range<usize>,
+        visit: &mut dyn FnMut(&[u8]),
+    ) -> Evaluated<()> {
         let offsets = clamped(offsets, self.tree.data_len() as usize);
         let ranks = (offsets.start / self.chunk_len) as u64..offsets.end.div_ceil(self.chunk_len) as u64;
-        let (mut bytes, mut parts) = (Vec::with_capacity(offsets.len()), parts(offsets.clone(), self.chunk_len));
+        let (mut visited, mut parts) = (0, parts(offsets.clone(), self.chunk_len));
         self.tree.walk(cx, ranks, Order::Ascending, |_, _, chunk| {
             let part = parts.next().and_then(|(_, offset, part)| chunk.get(offset..offset + part.len()));
-            Ok(part.map(|part| bytes.extend_from_slice(part)).map_or(Walk::Stop, |()| Walk::On))
+            Ok(part.inspect(|part| visited += part.len()).map(&mut *visit).map_or(Walk::Stop, |()| Walk::On))
         })?;
-        if bytes.len() < offsets.len() {
+        if visited < offsets.len() {
             return Err(self.tree.malformed().into());
         }
-        self.tree.save(cx).map(|()| bytes)
+        self.tree.save(cx)
     }
 
     fn get(&mut self, cx: &mut Evaluation<'_>, start: usize, zeros: &mut [u8]) -> Evaluated<()> {

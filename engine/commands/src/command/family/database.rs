@@ -31,6 +31,8 @@ pub const MAX_RANKED_KEYS: u32 = 1000;
 /// A random key is chosen among this many neighbors. The first key after a random cursor would favor the keys that
 /// follow wide gaps.
 const SAMPLE_LEN: usize = 16;
+/// The usual work of a scan for each key. It is an estimate, and is not charged.
+const WORK_PER_SCANNED_KEY: u64 = 256;
 /// Deleting this many keys one by one takes only milliseconds.
 pub const FEW_KEYS: u64 = 4096;
 
@@ -89,7 +91,11 @@ impl DatabaseCommand {
             Self::FlushAll => (Always, Keys::All, Usage::Delete, Reach::Nothing),
         };
         // These name no keys, so they have no value to give an expiry to, or to estimate a cost from.
-        let cost = CostModel::SMALL.at_worst(match self {
+        let work = match self {
+            Self::Scan { limit, .. } => WORK_PER_SCANNED_KEY * u64::from(MAX_RANGE_LIMIT.min(*limit)),
+            _ => 0,
+        };
+        let cost = CostModel { work, ..CostModel::SMALL }.at_worst(match self {
             Self::DeleteRange(_) | Self::Flush => WorstCase::DeletesKeys,
             Self::FlushAll => WorstCase::RewritesScripts,
             _ => WorstCase::None,
@@ -344,8 +350,8 @@ fn random_key(cx: &Evaluation<'_>, seed: u64) -> Evaluated {
     let mut best: Option<(KeyHash, Bytes)> = None;
     // An empty database may still hold many tombstones, which a scan would have to pass.
     let mut is_complete = all_keys(cx.view).count(cx.database)? == 0;
-    // Go on to a full sample once a key is found, and until then up to the limit on expired keys.
-    while !is_complete && examined < if best.is_some() { SAMPLE_LEN } else { MAX_EXAMINED_KEYS } {
+    // Go on to half a sample once a key is found, and until then up to the limit on expired keys.
+    while !is_complete && examined < if best.is_some() { SAMPLE_LEN / 2 } else { MAX_EXAMINED_KEYS } {
         cursor = all_keys(cx.view).scan(
             cx.database,
             cursor,

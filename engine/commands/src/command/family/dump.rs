@@ -29,6 +29,20 @@ const ELEMENT_OVERHEAD: usize = 8;
 /// The error of Redis for a payload that has a valid checksum, but invalid contents.
 const BAD_FORMAT: &str = "Bad data format";
 
+/// A payload is *small* if it has at most this many bytes, also when it is decompressed, and this many elements. Decoding
+/// it then takes at most this much work.
+const SMALL_LEN: usize = 512 << 10;
+const SMALL_ELEMENTS: u64 = 16 << 10;
+const SMALL_WORK: u64 = 4 << 20;
+
+/// An upper bound on what a payload holds.
+#[derive(Clone, Copy, Default)]
+pub(in crate::command) struct Contents {
+    pub(in crate::command) elements: u64,
+    /// The bytes of their strings, as often as a tree has each.
+    pub(in crate::command) len: u64,
+}
+
 /// A command on the serialized form of a value.
 #[allow(missing_docs, reason = "each variant describes its fields")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,13 +63,49 @@ impl DumpCommand {
     pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (key, usage, sets_expiry, cost) = match self {
             Self::Dump { key } => (key, Usage::Read, false, CostModel::returns(u64::MAX)),
-            // A payload may be compressed, so its length does not bound what it writes.
+            // A payload may be compressed, so only `contents` can bound what it writes.
             Self::Restore { key, expiry, .. } => {
                 (key, Usage::Write, expiry.is_time(), CostModel::SMALL.at_worst(WorstCase::Unbounded))
             }
         };
         let (reach, kind) = (Reach::Trees, KindRule::ByUsage);
         Description { since: Always, keys: Keys::one(key), usage, sets_expiry, cost, reach, kind }
+    }
+
+    /// Decodes the payload of a `RESTORE` without keeping anything. Returns `None` if it is invalid or not small.
+    pub(in crate::command) fn contents(&self) -> Option<Contents> {
+        let Self::Restore { payload, .. } = self else { return None };
+        let payload = Payload::verify(Some(payload).filter(|payload| payload.len() <= SMALL_LEN)?)?;
+        let (mut contents, mut work) = (Contents::default(), 0);
+        let limits = Limits { max_string_len: SMALL_LEN, max_expanded_len: SMALL_LEN as u64 };
+        // A pending entry repeats the names of its group and its consumer.
+        let mut names_len = [0; 2];
+        let obstacle = payload.read_value(limits, &mut |piece| {
+            let len = match piece {
+                Piece::Work(units) => {
+                    work += units;
+                    return if work > SMALL_WORK { Err(RdbError::TooMuchWork) } else { Ok(()) };
+                }
+                Piece::Begin(_) | Piece::Counters { .. } => 0,
+                Piece::Element(bytes) => bytes.len(),
+                Piece::Member(member, _) => 2 * member.len(),
+                Piece::Field { name, value, .. } => 2 * name.len() + value.len(),
+                Piece::Entry(_, fields) => fields.iter().map(|field| field.len() + size_of::<u32>()).sum(),
+                Piece::Group { name, .. } => {
+                    names_len = [name.len(), 0];
+                    name.len()
+                }
+                Piece::Consumer { name, .. } => {
+                    names_len[1] = name.len();
+                    names_len.iter().sum()
+                }
+                Piece::Pending { .. } => 2 * names_len.iter().sum::<usize>(),
+            };
+            contents = Contents { elements: contents.elements + 1, len: contents.len + len as u64 };
+            let is_small = contents.len <= 2 * SMALL_LEN as u64 && contents.elements <= SMALL_ELEMENTS;
+            if is_small { Ok(()) } else { Err(RdbError::TooMuchWork) }
+        });
+        matches!(obstacle, Ok(None)).then_some(contents)
     }
 
     pub(in crate::command) fn evaluate(&self, cx: &mut Evaluation<'_>) -> Evaluated {

@@ -58,8 +58,12 @@ impl HyperLogLogCommand {
             Self::Count { keys } => {
                 // A single key may have a count that Redis has cached in its header.
                 let only = if let [key] = &keys[..] { read(cx, key)? } else { None };
-                let cached = only.as_deref().map(Encoded::new).transpose()?.and_then(Encoded::cached_count);
-                cached.map_or_else(|| Ok(union(cx, keys)?.count()), Ok).map(Reply::Integer)
+                Ok(Reply::Integer(match only.as_deref().map(Encoded::new).transpose()? {
+                    Some(encoded) if let Some(count) = encoded.cached_count() => count,
+                    // Reading a chunked string again is part of the command's work.
+                    Some(encoded) if matches!(only, Some(Cow::Borrowed(_))) => decode_operand(cx, encoded)?.count(),
+                    _ => union(cx, keys)?.count(),
+                }))
             }
             Self::Merge { keys } => {
                 let sketch = union(cx, keys)?;
@@ -75,12 +79,12 @@ fn read<'a>(cx: &mut Evaluation<'a>, key: &[u8]) -> Evaluated<Option<Cow<'a, [u8
     string(cx, key)?.map(|stored| chunks::read(cx, key, Some(stored), 0..2 * MAX_LEN)).transpose()
 }
 
-fn decode(cx: &mut Evaluation<'_>, encoded: Encoded<'_>) -> Evaluated<Sketch> {
+fn decode<'a>(cx: &mut Evaluation<'_>, encoded: Encoded<'a>) -> Evaluated<Sketch<'a>> {
     cx.spend(Limit::Work, encoded.work())?;
     Ok(encoded.decode()?)
 }
 
-fn write(cx: &mut Evaluation<'_>, key: &Bytes, sketch: Sketch) -> Evaluated<()> {
+fn write(cx: &mut Evaluation<'_>, key: &Bytes, sketch: Sketch<'_>) -> Evaluated<()> {
     let expires_at_ms = cx.lookup(key)?.map_or(0, |stored| stored.expires_at_ms);
     cx.put(key, ValueType::String, sketch.encode().into(), expires_at_ms)?;
     cx.notify(EventClass::String, "pfadd", key);
@@ -88,7 +92,8 @@ fn write(cx: &mut Evaluation<'_>, key: &Bytes, sketch: Sketch) -> Evaluated<()> 
 }
 
 fn add(cx: &mut Evaluation<'_>, key: &Bytes, elements: &[Bytes]) -> Evaluated<bool> {
-    let (mut sketch, mut is_changed) = match read(cx, key)?.as_deref().map(Encoded::new).transpose()? {
+    let value = read(cx, key)?;
+    let (mut sketch, mut is_changed) = match value.as_deref().map(Encoded::new).transpose()? {
         Some(_) if elements.is_empty() => return Ok(false),
         Some(encoded) => (decode(cx, encoded)?, false),
         None => (Sketch::EMPTY, true),
@@ -100,17 +105,21 @@ fn add(cx: &mut Evaluation<'_>, key: &Bytes, elements: &[Bytes]) -> Evaluated<bo
     if is_changed { write(cx, key, sketch).map(|()| true) } else { Ok(false) }
 }
 
-fn union(cx: &mut Evaluation<'_>, keys: &[Bytes]) -> Evaluated<Sketch> {
+/// Decodes a sketch, and pays for merging or counting it.
+fn decode_operand<'a>(cx: &mut Evaluation<'_>, encoded: Encoded<'a>) -> Evaluated<Sketch<'a>> {
+    let sketch = decode(cx, encoded)?;
+    let work = match &sketch {
+        Sketch::Sparse(registers) => WORK_PER_ELEMENT * registers.len() as u64,
+        Sketch::Dense(bytes) => WORK_PER_BYTE * bytes.len() as u64,
+    };
+    cx.spend(Limit::Work, work).map(|()| sketch)
+}
+
+fn union(cx: &mut Evaluation<'_>, keys: &[Bytes]) -> Evaluated<Sketch<'static>> {
     let mut union = Sketch::EMPTY;
     for key in keys {
         let Some(value) = read(cx, key)? else { continue };
-        let sketch = decode(cx, Encoded::new(&value)?)?;
-        let work = match &sketch {
-            Sketch::Sparse(registers) => WORK_PER_ELEMENT * registers.len() as u64,
-            Sketch::Dense(bytes) => WORK_PER_BYTE * bytes.len() as u64,
-        };
-        cx.spend(Limit::Work, work)?;
-        union.merge(sketch);
+        union.merge(decode_operand(cx, Encoded::new(&value)?)?);
     }
     Ok(union)
 }

@@ -5,7 +5,7 @@
 use super::collection::{MemberScan, Sample, member_key, member_of, walk_as_redis};
 use crate::command::description::{CostModel, Description, Keys, KindRule, Reach, Usage};
 use crate::command::evaluation::missing::TryEach;
-use crate::command::evaluation::tree::{OpenTree, Tree, WORK_PER_ENTRY};
+use crate::command::evaluation::tree::{OpenTree, Tree, WORK_PER_ENTRY, compare_keys};
 use crate::command::evaluation::view::{Walk, parse_integer};
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
@@ -336,7 +336,10 @@ impl Members {
         } else {
             let mut keys = self.keys().peekable();
             set.walk(cx, ranks, Order::Ascending, |_, other, _| {
-                is_common.extend(std::iter::from_fn(|| keys.next_if(|key| *key <= other)).map(|key| key == other));
+                while let Some(order) = keys.peek().map(|key| compare_keys(key, other)).filter(|order| order.is_le()) {
+                    is_common.push(order.is_eq());
+                    keys.next();
+                }
                 Ok(Walk::On)
             })?;
         }

@@ -87,7 +87,7 @@ impl<R: Read> Input<R> {
         if is_over { Err(RdbError::TooMuchWork) } else { Ok(()) }
     }
 
-    /// Returns the checksum of the bytes read.
+    /// Returns the checksum of the bytes read from a file.
     pub(super) fn checksum(&self) -> u64 {
         self.digest.clone().finalize()
     }
@@ -98,7 +98,10 @@ impl<R: Read> Input<R> {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Err(Truncated),
             result => result.map_err(RdbError::Io)?,
         }
-        self.digest.update(buffer);
+        // The checksum of a payload has been verified beforehand.
+        if self.is_file {
+            self.digest.update(buffer);
+        }
         self.offset += buffer.len() as u64;
         Ok(())
     }

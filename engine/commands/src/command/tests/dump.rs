@@ -3,7 +3,7 @@
 use super::Session;
 use crate::command::family::stream::{NewId, StreamId, StreamOperation};
 use crate::command::rdb::{Ambiguous, Encoder, Encoding, version_9};
-use crate::command::{Command, CommandError, Context, DumpCommand, Expiry, Reply, StreamCommand};
+use crate::command::{Command, CommandError, Context, DumpCommand, Expiry, Reply, Sizes, StreamCommand};
 use crate::key::ValueType;
 use crate::position::Revision;
 use crate::testing::model::{Model, read_all};
@@ -50,6 +50,27 @@ fn empty_collections_and_repeated_members_change_nothing() {
         assert_eq!(reply, Reply::Failed(CommandError::Other("Bad data format".into())));
     }
     assert_eq!(session.value("key"), Some(&b"old"[..]));
+}
+
+#[test]
+fn only_a_payload_that_is_small_once_decompressed_is_an_ordinary_write() {
+    let is_large = |payload: Vec<u8>| {
+        let sizes = Sizes { max_value_len: 64 << 20, look_up: &|_| Default::default(), small_writes_len: 0 };
+        crate::testing::plan(&restore(&"key".into(), payload).into()).cost(&sizes).0.is_large
+    };
+    let list = |len: u64| {
+        let mut encoder = Encoder::begin(Encoding::List);
+        encoder.number(len);
+        (0..len).for_each(|_| encoder.string(b"e"));
+        Vec::from(encoder.finish())
+    };
+    // An LZF string: one literal byte, and references that each repeat it 264 times.
+    let compressed = |references: u32| {
+        let body = [b"\0x".to_vec(), b"\xe0\xff\0".repeat(references as usize)].concat();
+        let lengths = [body.len() as u32, 1 + 264 * references].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
+        Vec::from(seal(&[b"\0\xc3", &lengths.concat()[..], &body].concat(), 11))
+    };
+    assert_eq!([list(100), list(20_000), compressed(10), compressed(10_000)].map(is_large), [false, true, false, true]);
 }
 
 fn context() -> Context {

@@ -6,8 +6,8 @@ use crate::command::family::keyspace::ExpiryRule;
 use crate::command::family::list::{ListOperation, Side};
 use crate::command::family::set::{SetOperation, SetOperator};
 use crate::command::{
-    Command, Context, DatabaseCommand, Expiry, Head, KeyspaceCommand, ListCommand, Precondition, ReadTime, Reply,
-    SetCommand, StringCommand, Transaction,
+    Command, Context, DatabaseCommand, Expiry, Head, KeyspaceCommand, ListCommand, Precondition, Put, PutMode,
+    ReadTime, Reply, SetCommand, StringCommand, Transaction,
 };
 use crate::engine::tests::full_disk::fill;
 use crate::engine::{Engine, EngineOptions, Store, Version};
@@ -16,6 +16,7 @@ use crate::env::sim::environment;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, ValueType};
 use crate::position::{Instance, LogPosition};
+use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,6 +89,43 @@ fn reads_and_changes_of_expiry_write_nothing_back() {
     assert_eq!(store.size_of(Key::from(b"list")).elements, 400);
     assert_eq!(store.revision_of(Key::from(b"list")), Some(Instance::new(3).unwrap().revision(4)));
     assert!(held(store) >= before, "{} of {before} bytes are still held", held(store));
+}
+
+#[test]
+fn transaction_changes_its_trees_in_place_or_not_at_all() {
+    let too_long = vec![vec![0; 1 << 20].into()].into();
+    let fails = on_list("list", ListOperation::Push { side: Side::Left, elements: too_long, only_if_exists: false });
+    let commands = [
+        transaction(vec![push("list"), add("set", 100), pop(Side::Right, 30), push("list")], false),
+        transaction(vec![pop(Side::Left, 30), add("set", 101), fails.clone(), push("list")], false),
+        transaction(vec![pop(Side::Left, 30), add("set", 102), fails], true),
+    ];
+    assert_like_reference(|replica| drop(replica.execute(&batch_of(2, 1000, commands.clone()))));
+    let mut replica = with_collections(Policy::Never);
+    let before = replica.engine.store().written_bytes();
+    replica.execute(&batch_of(2, 1000, commands[..1].to_vec()));
+    assert_eq!(replica.engine.store().written_bytes(), before);
+}
+
+/// A key keeps moving between two names, of which one call must see exactly one.
+#[test]
+fn local_scan_sees_one_state_and_writes_nothing_back() {
+    let replica = with_collections(Policy::Never);
+    let (store, scan) =
+        (replica.engine.store(), DatabaseCommand::Scan { cursor: 0, limit: 9999, pattern: None, type_name: None });
+    let (before, scan) = (held(store), Command::from(scan));
+    let count = || match read(store, &scan) {
+        Reply::Array(page) if let [_, Reply::Array(keys)] = &page[..] => keys.len(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(count(), 2);
+    assert!(matches!(read(store, &DatabaseCommand::RandomKey { seed: 1 }.into()), Reply::Bytes(_)));
+    assert_eq!(held(store), before);
+
+    let name = |number: usize| Bytes::from(format!("name {}", number % 7));
+    store.execute(&Put::new(PutMode::Upsert, name(0), "value").into(), batch_of(2, 1000, [push("")])[0].1).unwrap();
+    let rename = |it| KeyspaceCommand::Rename { source: name(it), destination: name(it + 1), replace: true }.into();
+    with_concurrent_reads(store, vec![batch_of(3, 1000, (0..2000).map(rename))], || assert_eq!(count(), 3));
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! A script round leaves the same state whether its drafted outcome is committed, its transactions are executed
 //! together, or one by one. A draft on top of unexecuted rounds sees what one on their result does.
 
-use super::{Policy, Replica, batch_of, decoded, on_list, push, transaction};
+use super::{Policy, Replica, add, batch_of, decoded, on_list, push, transaction};
 use crate::command::family::collection::Indexes;
 use crate::command::family::list::ListOperation;
-use crate::command::{Command, Footprint, KeyspaceCommand, Plan, Put, PutMode, Reply};
+use crate::command::family::set::SetOperation;
+use crate::command::{Command, Footprint, KeyspaceCommand, Plan, Put, PutMode, Reply, SetCommand};
 use crate::engine::{Draft, Drafted, DraftedChanges, InFlight};
 use crate::position::Instance;
 use crate::testing::strategies::history;
@@ -88,6 +89,20 @@ impl Replicas {
         self.unexecuted.push_back(Unexecuted { instance: self.instance, now_ms, plans, drafted });
     }
 
+    /// Executes commands outside a round, which leaves their trees dirty.
+    fn run_plain(&mut self, commands: Vec<Command>, now_ms: u64) {
+        self.execute_until(0);
+        self.passed_on.take().into_iter().for_each(|changes| changes.release(&self.leader.engine));
+        self.instance += 1;
+        let batch = batch_of(self.instance, now_ms, commands);
+        let expected = self.reference.execute(&batch);
+        for replica in [&mut self.leader, &mut self.follower] {
+            for ((reply, expected), (command, _)) in replica.execute(&batch).iter().zip(&expected).zip(&batch) {
+                assert!(reply == expected || command.unnamed_keys().is_some(), "{command:?}: {reply:?}, {expected:?}");
+            }
+        }
+    }
+
     fn replicate(&mut self, transactions: Vec<Command>, now_ms: u64) {
         let batch = batch_of(self.instance, now_ms, transactions);
         self.reference.execute(&batch);
@@ -137,12 +152,37 @@ proptest! {
         let mut replicas = Replicas::new(seeds.map(Policy::Random));
         let is_used = |it: &&Command| !it.is_transaction() && (has_ranges || it.footprint(&mut |_, _| {}) == Footprint::Keys);
         for (round, (lag, ending)) in steps.chunks(round_len).zip(choices) {
+            if ending >= 5 {
+                replicas.run_plain(round.iter().map(|step| step.command.clone()).collect(), round[0].context.now_ms);
+                continue;
+            }
             let calls = round.chunks(call_len).map(|call| call.iter().flat_map(|step| step.command.parts()));
             let calls: Vec<Vec<Command>> = calls.map(|call| call.filter(is_used).cloned().collect()).collect();
             replicas.run_round(&calls, round[0].context.now_ms, lag, ending == 0);
         }
         replicas.check();
     }
+}
+
+#[test]
+fn round_works_on_a_dirty_tree_without_writing_it_back() {
+    let mut replicas = Replicas::new([Policy::Never; 2]);
+    let held = |it: &Replicas| [&it.leader, &it.follower].map(|it| it.engine.store().held_bytes().sum::<u64>());
+    replicas.run_plain((0..300).map(|member| add("set", member)).collect(), 1000);
+    let before = held(&replicas);
+    let remove = |member: usize| SetOperation::Remove(vec![member.to_string().into()]);
+    for member in 0..4 {
+        let on_set = |operation| Command::from(SetCommand::One { key: "set".into(), operation });
+        let calls = [vec![add("set", 1000 + member), on_set(remove(member))], vec![on_set(SetOperation::Length)]];
+        replicas.run_round(&calls, 1000, member % 2, false);
+    }
+    replicas.run_plain(vec![add("set", 0), transaction(vec![add("set", 1), push("list")], false)], 1000);
+    let after = held(&replicas);
+    assert!(
+        before[0] > 16 << 10 && after.iter().zip(before).all(|(it, before)| *it > before / 2),
+        "{before:?} {after:?}"
+    );
+    replicas.check();
 }
 
 #[test]

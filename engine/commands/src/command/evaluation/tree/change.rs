@@ -13,7 +13,7 @@
 
 use super::node::{LINK_LEN, Link, Node, NodeRef};
 use super::nodes::Nodes;
-use super::search::{Position, Step, Target, Visitor};
+use super::search::{PREFETCHED_KEYS, Position, Step, Target, Visitor};
 use super::{Tree, WORK_PER_ENTRY, separator};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -300,6 +300,20 @@ impl Tree {
     /// Removes a key. Returns whether it existed.
     pub(in crate::command) fn remove(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<bool> {
         self.seek(cx, key)?.remove(cx)
+    }
+
+    /// Removes those of these keys that exist.
+    pub(in crate::command) fn remove_each(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        keys: &[impl AsRef<[u8]>],
+    ) -> Evaluated<()> {
+        keys.iter().enumerate().try_each(|(index, key)| {
+            if index % PREFETCHED_KEYS == 0 && keys.len() > 1 {
+                self.prefetch(&keys[index..keys.len().min(index + PREFETCHED_KEYS)]);
+            }
+            self.remove(cx, key.as_ref()).map(drop)
+        })
     }
 
     /// Removes the entries at those of these ranks that exist.

@@ -6,6 +6,9 @@
 //!
 //! A command *saves* the tree after its last change. That pays for its records, but writes none. Disk space is
 //! *held*, or reserved, for the later write-back (W2), and a *shortfall* is what a changed record needs beyond that.
+//!
+//! A transaction is one command to the store. It [lends the tree on](Loan::lend_on) to each of its own commands, whose
+//! changes stay in the tree until the transaction's loan ends.
 
 use super::{Edit, Summary, Tree};
 use crate::command::evaluation::view::Stored;
@@ -13,7 +16,7 @@ use crate::command::evaluation::{Effect, Outcome};
 use crate::error::Fault;
 use crate::key::Key;
 use crate::position::Revision;
-use std::cell::{OnceCell, RefCell, RefMut};
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
 
 /// What a command has done with the borrowed tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +29,7 @@ pub enum LoanState {
         /// Whether a record needs more disk space than is held for it.
         has_grown: bool,
     },
-    /// The loan cannot be committed. The command has left changes unsaved, or has changed the key's expiry, which must
-    /// be written to the segments immediately (W1).
+    /// The loan cannot be committed, because the command has left changes unsaved.
     Unfit,
 }
 
@@ -41,6 +43,10 @@ pub struct Loan<'t> {
     summary: Summary,
     /// The value of that version, once the command has asked for it.
     head: OnceCell<Vec<u8>>,
+    /// The loan of the command's transaction, if that has borrowed the tree.
+    outer: Option<&'t Loan<'t>>,
+    /// For a transaction: whether the tree has changes of its finished commands.
+    has_changed_parts: Cell<bool>,
 }
 
 impl<'t> Loan<'t> {
@@ -49,7 +55,27 @@ impl<'t> Loan<'t> {
     pub fn new(key: Key<'t>, cell: &'t RefCell<Box<Tree>>) -> Loan<'t> {
         let mut tree = cell.borrow_mut();
         tree.nodes.begin_journal();
-        Loan { key, tree: cell, version: tree.version(&[]), summary: tree.summary, head: OnceCell::new() }
+        let (version, summary, (head, has_changed_parts)) = (tree.version(&[]), tree.summary, Default::default());
+        Loan { key, tree: cell, version, summary, head, outer: None, has_changed_parts }
+    }
+
+    /// Lends a transaction's tree to its next command. Unless that loan is committed or leaves the tree unchanged, the
+    /// transaction must give up this one.
+    #[inline]
+    pub(in crate::command) fn lend_on(&'t self) -> Loan<'t> {
+        let mut loan = Loan::new(self.key, self.tree);
+        loan.outer = Some(self);
+        loan
+    }
+
+    /// Makes the changes of all commands of a transaction count as its own saved changes.
+    #[inline]
+    pub(in crate::command) fn join_parts(&self) {
+        if self.has_changed_parts.get() {
+            let mut tree = self.tree.borrow_mut();
+            tree.nodes.join_parts();
+            tree.mark_saved();
+        }
     }
 
     /// Returns the key of the tree's head.
@@ -99,14 +125,32 @@ impl<'t> Loan<'t> {
     /// Returns the state of the loan. Call this only after the command has finished.
     #[inline]
     pub fn state(&self) -> LoanState {
-        let tree = self.tree.borrow();
-        match tree.edit {
+        match self.tree.borrow().edit {
             Edit::Unchanged => LoanState::Unchanged,
-            Edit::Saved { has_grown } if tree.summary.expires_at_ms == self.summary.expires_at_ms => {
-                LoanState::Changed { has_grown }
-            }
-            Edit::Saved { .. } | Edit::Changed => LoanState::Unfit,
+            Edit::Saved { has_grown } => LoanState::Changed { has_grown },
+            Edit::Changed => LoanState::Unfit,
         }
+    }
+
+    /// Returns whether the command has changed when the key or its fields expire, which the stored head must show at
+    /// once (W1). Within a transaction, that waits for its end.
+    #[inline]
+    pub(in crate::command) fn must_write_head(&self) -> bool {
+        let Summary { expires_at_ms, field_expiry, .. } = self.tree.borrow().summary;
+        self.outer.is_none() && (expires_at_ms, field_expiry) != (self.summary.expires_at_ms, self.summary.field_expiry)
+    }
+
+    /// Returns the effect that writes the tree's current head.
+    pub(in crate::command) fn head_effect(&self) -> Effect {
+        let tree = self.tree.borrow();
+        let (key, value, expires_at_ms) = (tree.owner.clone(), tree.encode_head().into(), tree.summary.expires_at_ms);
+        Effect::Put { key, value_type: tree.value_type, value, expires_at_ms }
+    }
+
+    /// Returns whether the tree is lent by a transaction, which gets no effect for a change of its expiry.
+    #[inline]
+    pub(in crate::command) fn is_lent_on(&self) -> bool {
+        self.outer.is_some()
     }
 
     /// Returns whether the outcome of the command can take effect while the tree stays resident. An effect may write
@@ -129,12 +173,16 @@ impl<'t> Loan<'t> {
         (is_same && self.state() == LoanState::Unchanged).then_some(*expires_at_ms)
     }
 
-    /// Updates the tree after [a change of its expiry](Loan::expiry_set_by) has been applied to the segments. Returns
-    /// the bytes of disk space that the head no longer needs.
-    pub(in crate::command) fn commit_expiry(&self, revision: Revision, expires_at_ms: u64) -> u64 {
+    /// Updates the tree for [a change of its expiry](Loan::expiry_set_by).
+    pub(in crate::command) fn commit_expiry(&self, revision: Revision, expires_at_ms: u64) {
         let mut tree = self.tree.borrow_mut();
         (tree.revision, tree.summary.expires_at_ms) = (Some(revision), expires_at_ms);
-        std::mem::take(&mut tree.head_held)
+        self.outer.inspect(|outer| outer.has_changed_parts.set(true));
+    }
+
+    /// Records that an effect has written the head. Returns the bytes of disk space that it no longer needs.
+    pub(in crate::command) fn note_written_head(&self) -> u64 {
+        std::mem::take(&mut self.tree.borrow_mut().head_held)
     }
 
     /// Visits each changed record that needs more disk space than is reserved for it. `visit` gets the record's key,
@@ -147,10 +195,17 @@ impl<'t> Loan<'t> {
         }
     }
 
-    /// Makes the [changes](LoanState::Changed) final. The caller must have reserved disk space for them.
+    /// Makes the [changes](LoanState::Changed) final, or part of their transaction. For final ones, the caller must have
+    /// reserved disk space.
     #[inline]
     pub(in crate::command) fn commit(&self, revision: Revision) {
         let tree = &mut **self.tree.borrow_mut();
+        if let Some(outer) = self.outer {
+            tree.nodes.end_part();
+            (tree.revision, tree.edit) = (Some(revision), Edit::Unchanged);
+            return outer.has_changed_parts.set(true);
+        }
+        self.has_changed_parts.set(false);
         if tree.edit == (Edit::Saved { has_grown: true }) {
             tree.nodes.add_holds(revision);
             tree.head_held += tree.head_shortfall(tree.head_len());
@@ -163,10 +218,13 @@ impl<'t> Loan<'t> {
 impl Drop for Loan<'_> {
     #[inline]
     fn drop(&mut self) {
+        if self.outer.is_some() {
+            return;
+        }
         let mut tree = self.tree.borrow_mut();
-        if tree.edit != Edit::Unchanged {
+        if tree.edit != Edit::Unchanged || self.has_changed_parts.get() {
             tree.nodes.roll_back();
-            (tree.summary, tree.edit) = (self.summary, Edit::Unchanged);
+            (tree.summary, tree.revision, tree.edit) = (self.summary, Some(self.version.revision), Edit::Unchanged);
             if let Some(metadata) = tree.old_metadata.take() {
                 tree.metadata = metadata;
             }

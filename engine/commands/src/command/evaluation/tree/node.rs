@@ -3,8 +3,12 @@
 //! An entry is a key and a value, each prefixed with its length. Entries stay encoded, so loading and writing a node
 //! are copies. In a branch, the key is a lower bound of a child's keys, and empty for the first child. The value is a
 //! link: the child's number (6 bytes), its count of entries in leaves (6 bytes), and its revision (8 bytes).
+//!
+//! The *index* of a node is a dense array with the end of each entry and the start of its key, so a search touches
+//! little else. Building it takes a pass over the entries, which is not worth it for one read of a leaf.
 
 use crate::command::encoding::varint;
+use crate::memory::{CACHE_LINE, prefetch};
 use crate::position::Revision;
 use smallvec::SmallVec;
 use std::cmp::Ordering;
@@ -16,6 +20,8 @@ const HEADER_LEN: usize = 6;
 pub(super) const LINK_LEN: usize = 20;
 /// A node's buffer grows by at least this many bytes. Doubling it would waste too much memory.
 const GROWTH_LEN: usize = 256;
+/// A search first looks at one in this many places of the index, which is about one in each cache line.
+const STRIDE: usize = 8;
 /// The work of reaching a leaf or a root, apart from its bytes and entries.
 const WORK_PER_NODE: u64 = 128;
 
@@ -81,42 +87,89 @@ pub(super) struct ChildRanks {
     pub(super) ranks: Range<u64>,
 }
 
+/// What the index knows about an entry.
+#[derive(Clone, Copy)]
+#[repr(C, packed(4))]
+struct Place {
+    /// The [`leading_bytes`] of its key.
+    leading: u64,
+    /// The offset at which it ends.
+    end: u32,
+}
+
 /// A leaf or a branch. The default is an empty leaf.
 #[derive(Clone, Default)]
 pub(super) struct Node {
     height: u8,
+    /// The number of entries if the node has no index yet, and otherwise 0.
+    unindexed: u32,
     data: Vec<u8>,
-    /// The offset in `data` at which each entry ends.
-    ends: Vec<u32>,
+    places: Vec<Place>,
 }
 
 impl Node {
     /// Returns an empty node, with capacity for `len` bytes of entries. A leaf has the height 0.
     pub(super) fn new(height: u8, len: usize) -> Node {
-        Node { height, data: Vec::with_capacity(len), ends: Vec::with_capacity(len.min(1 << 10) / 24) }
+        Node { height, unindexed: 0, data: Vec::with_capacity(len), places: Vec::with_capacity(len.min(1 << 10) / 64) }
     }
 
     /// Returns a node and its [count](Node::count), or `None` if it is malformed.
-    pub(super) fn decode(mut value: &[u8]) -> Option<(Node, u64)> {
+    pub(super) fn decode(value: &[u8]) -> Option<(Node, u64)> {
+        let mut node = Node::copy_of(value)?;
+        let count = node.build_index()?;
+        Some((node, count))
+    }
+
+    /// Returns a leaf of `len` entries without an index. Until it [has one](Node::ensure_index), it serves only
+    /// [`Node::entries`].
+    pub(super) fn unindexed_leaf(value: &[u8], len: NonZero<u32>) -> Option<Node> {
+        Node::copy_of(value).filter(Node::is_leaf).map(|leaf| Node { unindexed: len.get(), ..leaf })
+    }
+
+    #[inline]
+    fn copy_of(mut value: &[u8]) -> Option<Node> {
         let (height, entries) = (*value.split_off_first()?, varint::take_bytes(&mut value)?);
         // The padding is space for an insert.
-        let mut node = Node::new(height, entries.len() + value.len());
-        let (mut end, mut count) = (0, 0);
-        while end < entries.len() {
-            let value = varint::bytes_at(entries, varint::bytes_at(entries, end)?.end)?;
+        let mut data = Vec::with_capacity(entries.len() + value.len());
+        data.extend_from_slice(entries);
+        // The height must be far from overflowing.
+        (height < u8::MAX / 2).then_some(Node { height, unindexed: 0, data, places: Vec::new() })
+    }
+
+    /// Returns the node's [count](Node::count), or `None` if it is malformed.
+    fn build_index(&mut self) -> Option<u64> {
+        let (data, mut end, mut count) = (&self.data[..], 0, 0);
+        // The first entry of a branch is shorter than the others, which leaves some space for inserts.
+        let first_len = data.len() - skip_entries(data, 1).map_or(0, <[u8]>::len);
+        let mut places = Vec::with_capacity((data.len() / first_len.max(1)).min(256) + 2);
+        while end < data.len() {
+            let key = varint::bytes_at(data, end)?;
+            let value = varint::bytes_at(data, key.end)?;
             end = value.end;
-            node.ends.push(end as u32);
-            count += match height {
+            places.push(Place { leading: leading_bytes(data.get(key)?), end: end as u32 });
+            count += match self.height {
                 0 => 1,
-                _ => NonZero::new(Link::decode(entries.get(value)?.try_into().ok()?).count)?.get(),
+                _ => NonZero::new(Link::decode(data.get(value)?.try_into().ok()?).count)?.get(),
             };
         }
-        // The last entry must be complete, the height far from overflowing, and a branch must have a child.
-        if end > entries.len() || height >= u8::MAX / 2 || height > 0 && node.ends.is_empty() {
+        // The last entry must be complete, and a branch must have a child.
+        if end > data.len() || self.height > 0 && places.is_empty() {
             return None;
         }
-        node.data.extend_from_slice(entries);
-        Some((node, count))
+        (self.places, self.unindexed) = (places, 0);
+        Some(count)
+    }
+
+    #[inline(always)]
+    pub(super) fn has_index(&self) -> bool {
+        self.unindexed == 0
+    }
+
+    /// Builds the index if the node has none. Returns `false` if it is malformed.
+    #[inline(always)]
+    pub(super) fn ensure_index(&mut self) -> bool {
+        let len = self.unindexed;
+        len == 0 || self.build_index() == Some(len.into())
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -140,7 +193,7 @@ impl Node {
     /// Returns the bytes that its buffers take, including the allocator's overhead.
     #[inline]
     pub(super) fn memory(&self) -> usize {
-        self.data.capacity() + 4 * self.ends.capacity() + 32
+        self.data.capacity() + size_of::<Place>() * self.places.capacity() + 32
     }
 
     #[inline]
@@ -156,7 +209,7 @@ impl Node {
     /// Returns the number of its own entries.
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.ends.len()
+        self.places.len() + self.unindexed as usize
     }
 
     /// Returns the number of entries in the leaves below.
@@ -170,13 +223,23 @@ impl Node {
 
     #[inline(always)]
     fn start(&self, index: usize) -> usize {
-        index.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
+        index.checked_sub(1).map_or(0, |before| self.places[before].end as usize)
     }
 
     /// Returns the key and the value of an entry.
     #[inline]
     pub(super) fn entry(&self, index: usize) -> (&[u8], &[u8]) {
         take_entry(&mut &self.data[self.start(index)..]).expect("decoding has checked the entries")
+    }
+
+    /// Returns the keys and values from an index on. They end early if a leaf without an index is malformed.
+    #[inline]
+    pub(super) fn entries(&self, from: usize) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut rest = match self.has_index() {
+            true => &self.data[self.start(from)..],
+            false => skip_entries(&self.data, from).unwrap_or_default(),
+        };
+        std::iter::from_fn(move || take_entry(&mut rest))
     }
 
     /// Returns these entries in their encoded form.
@@ -187,12 +250,12 @@ impl Node {
 
     #[inline(always)]
     pub(super) fn link(&self, index: usize) -> Link {
-        Link::decode(self.data[..self.ends[index] as usize].last_chunk().expect("decoding has checked the links"))
+        Link::decode(self.data[..self.start(index + 1)].last_chunk().expect("decoding has checked the links"))
     }
 
     #[inline(always)]
     pub(super) fn link_bytes_mut(&mut self, index: usize) -> &mut [u8; LINK_LEN] {
-        self.data[..self.ends[index] as usize].last_chunk_mut().expect("decoding has checked the links")
+        self.data[..self.places[index].end as usize].last_chunk_mut().expect("decoding has checked the links")
     }
 
     pub(super) fn insert(&mut self, index: usize, (key, value): (&[u8], &[u8])) {
@@ -209,8 +272,8 @@ impl Node {
             self.data.copy_within(start..old_len, start + len);
             varint::write_bytes(varint::write_bytes(&mut self.data[start..], key), value);
         }
-        self.ends.insert(index, start as u32);
-        self.ends[index..].iter_mut().for_each(|end| *end += len as u32);
+        self.places.insert(index, Place { leading: leading_bytes(key), end: start as u32 });
+        self.places[index..].iter_mut().for_each(|place| place.end += len as u32);
     }
 
     /// Inserts what [`Node::encoded_entries`] has returned.
@@ -222,17 +285,26 @@ impl Node {
 
     pub(super) fn remove(&mut self, indexes: Range<usize>) {
         let len = self.data.drain(self.start(indexes.start)..self.start(indexes.end)).len();
-        self.ends[indexes.end..].iter_mut().for_each(|end| *end -= len as u32);
-        self.ends.drain(indexes);
+        self.places[indexes.end..].iter_mut().for_each(|place| place.end -= len as u32);
+        self.places.drain(indexes);
         // A long entry has gone.
         if self.data.capacity() > 2 * self.data.len() + 8 * GROWTH_LEN {
             self.data.shrink_to(self.data.len() + GROWTH_LEN);
         }
     }
 
+    /// Asks the CPU for the index and the entries of a node of the usual length, so that their cache misses overlap.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        let index = (self.places.as_ptr().cast::<u8>(), size_of_val(&self.places[..]));
+        for (start, len) in [index, (self.data.as_ptr(), self.data.len())] {
+            (0..len.min(1 << 10)).step_by(CACHE_LINE).for_each(|at| prefetch(start.wrapping_add(at)));
+        }
+    }
+
     /// Returns the index of the entry that holds the middle byte.
     pub(super) fn middle(&self) -> usize {
-        self.ends.partition_point(|end| *end as usize <= self.data.len() / 2)
+        self.places.partition_point(|place| place.end as usize <= self.data.len() / 2)
     }
 
     /// Returns a node with copies of the entries from `index` on.
@@ -240,35 +312,40 @@ impl Node {
         let start = self.start(index);
         let mut copy = Node::new(self.height, self.data.len() - start + GROWTH_LEN);
         copy.data.extend_from_slice(&self.data[start..]);
-        copy.ends.extend(self.ends[index..].iter().map(|end| end - start as u32));
+        copy.places.extend(self.places[index..].iter().map(|place| Place { end: place.end - start as u32, ..*place }));
         copy
     }
 
     /// Returns the index of the last entry whose key is not greater than `key`, or 0 if there is none.
     #[inline(never)]
     pub(super) fn floor(&self, key: &[u8]) -> usize {
-        let (data, wanted) = (&self.data[..], leading_bytes(key));
-        // An entry starts where the previous one ends. These are the starts of the entries that are left to compare.
-        let (mut index, mut starts) = (0, self.ends.split_last().map_or(&[][..], |(_, starts)| starts));
-        while let (before, [start, after @ ..]) = starts.split_at(starts.len() / 2) {
-            let is_passed = match leading_bytes_at(data, *start as usize) {
-                Some(other) if other != wanted => other < wanted,
-                _ => compare_at(data, *start as usize, key).is_le(),
-            };
-            (index, starts) =
-                std::hint::select_unpredictable(is_passed, (index + before.len() + 1, after), (index, before));
+        let (wanted, later) = (leading_bytes(key), self.places.get(1..).unwrap_or_default());
+        // These loads do not depend on each other, so their cache misses overlap. The binary search then has none.
+        let passed = STRIDE * later.as_chunks::<STRIDE>().0.iter().filter(|it| it[STRIDE - 1].leading < wanted).count();
+        let near = &later[passed..later.len().min(passed + STRIDE)];
+        let below = passed + near.partition_point(|place| place.leading < wanted);
+        if later.get(below).is_none_or(|place| place.leading != wanted) {
+            return below;
         }
-        index
+        // Only the keys themselves order those that start alike. An entry starts where the previous one ends.
+        let alike = match later.get(below + 1) {
+            Some(next) if next.leading == wanted => later[below..].partition_point(|place| place.leading == wanted),
+            _ => 1,
+        };
+        let is_passed = |before: &Place| compare_at(&self.data, before.end as usize, key).is_le();
+        below + self.places[below..below + alike].partition_point(is_passed)
     }
 
     /// Returns the index of a key, or as an error the index at which it belongs, like `slice::binary_search`.
     #[inline]
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        if self.ends.is_empty() {
-            return Err(0);
-        }
         let index = self.floor(key);
-        match compare_at(&self.data, self.start(index), key) {
+        let Some(&Place { leading, .. }) = self.places.get(index) else { return Err(0) };
+        let order = match leading.cmp(&leading_bytes(key)) {
+            Ordering::Equal => compare_at(&self.data, self.start(index), key),
+            order => order,
+        };
+        match order {
             Ordering::Equal => Ok(index),
             Ordering::Less => Err(index + 1),
             Ordering::Greater => Err(index),
@@ -325,6 +402,18 @@ fn take_entry<'a>(entries: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     varint::take_bytes(entries).zip(varint::take_bytes(entries))
 }
 
+/// Returns what follows the first `count` entries.
+#[inline]
+fn skip_entries(mut entries: &[u8], count: usize) -> Option<&[u8]> {
+    (0..count).try_for_each(|_| take_entry(&mut entries).map(drop)).map(|()| entries)
+}
+
+/// Compares two keys. Most differ in their first bytes, which takes no call of `memcmp`.
+#[inline(always)]
+pub(in crate::command) fn compare_keys(one: &[u8], other: &[u8]) -> Ordering {
+    leading_bytes(one).cmp(&leading_bytes(other)).then_with(|| one.cmp(other))
+}
+
 /// Returns the first 8 bytes of a key as a number, padded with zeros. Where these differ, they order the keys.
 #[inline(always)]
 fn leading_bytes(key: &[u8]) -> u64 {
@@ -332,22 +421,6 @@ fn leading_bytes(key: &[u8]) -> u64 {
         Some(bytes) => u64::from_be_bytes(*bytes),
         None => key.iter().rev().fold(0, |number, byte| number >> 8 | u64::from(*byte) << 56),
     }
-}
-
-/// Returns the [`leading_bytes`] of the key of the entry at an offset, if one load can read them.
-#[inline(always)]
-fn leading_bytes_at(entries: &[u8], offset: usize) -> Option<u64> {
-    /// For each length below 128, the mask of that many leading bytes.
-    const MASKS: [u64; 0x80] = {
-        let (mut masks, mut len) = ([u64::MAX; 0x80], 0);
-        while len < 8 {
-            masks[len] = !(u64::MAX >> (8 * len));
-            len += 1;
-        }
-        masks
-    };
-    let [len, bytes @ ..] = entries.get(offset..offset + 9)?.as_array::<9>()?;
-    Some(u64::from_be_bytes(*bytes) & MASKS.get(usize::from(*len))?)
 }
 
 /// Compares the key of the entry at an offset with another.

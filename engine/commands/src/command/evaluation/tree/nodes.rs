@@ -21,20 +21,32 @@ use crate::error::Fault;
 use crate::key::{KeyBuf, ValueType, record_len};
 use crate::position::Revision;
 use hashbrown::HashTable;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Between commands, the list of changed nodes keeps at most this capacity.
 const IDLE_CHANGES: usize = 16;
 
 /// What the current command has done to a node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum NodeChange {
+    #[default]
     None,
     Changed,
     Deleted,
     Created,
     /// It was created and then deleted, so it needs no record at all.
     Discarded,
+}
+
+impl NodeChange {
+    /// Returns the change that this one and a later one make together.
+    fn then(self, later: NodeChange) -> NodeChange {
+        match (self, later) {
+            (NodeChange::Created, NodeChange::Deleted) => NodeChange::Discarded,
+            (NodeChange::Created, _) | (_, NodeChange::None) => self,
+            _ => later,
+        }
+    }
 }
 
 /// A node other than the root.
@@ -48,13 +60,15 @@ struct Loaded {
     /// The bytes that it adds to [`Nodes::memory`].
     memory: u32,
     change: NodeChange,
+    /// What the earlier commands of the current transaction have done to it.
+    earlier: NodeChange,
     /// Whether a command has reached it since the last [sweep](Nodes::sweep) passed.
     is_used: bool,
 }
 
 impl Loaded {
     fn is_clean(&self) -> bool {
-        self.held == 0 && self.change == NodeChange::None
+        self.held == 0 && self.change == NodeChange::None && self.earlier == NodeChange::None
     }
 
     #[inline]
@@ -86,8 +100,8 @@ pub(super) struct ChangedRecords {
 
 /// A record that must be written back.
 #[derive(Clone, Copy)]
-enum Unwritten {
-    /// That of the node with this number, unless it has been deleted since.
+pub(super) enum Unwritten {
+    /// That of the node with this number, if it is still dirty.
     Node(u64),
     /// Another replica may have written the node, so it needs a tombstone even if this one has not.
     Tombstone { number: u64, revision: Revision, held: u32 },
@@ -109,10 +123,14 @@ pub(super) struct Nodes {
     hand: usize,
     /// The dirty nodes and the tombstones, oldest first.
     unwritten: VecDeque<Unwritten>,
+    /// The entries of `unwritten` whose nodes effects have [replaced](Nodes::forget).
+    replaced: usize,
     /// The disk space that is held for those records, in bytes.
     held: u64,
     /// The nodes that the current command has changed in any way, apart from the root.
     changed: Vec<NodeRef>,
+    /// The same for the earlier commands of the current transaction.
+    earlier: Vec<NodeRef>,
     journal: Journal,
 }
 
@@ -140,6 +158,12 @@ impl Nodes {
     #[inline]
     pub(super) fn root(&self) -> &Node {
         &self.root
+    }
+
+    /// See [`Node::ensure_index`].
+    #[inline(always)]
+    pub(super) fn ensure_root_index(&mut self) -> bool {
+        self.root.ensure_index()
     }
 
     /// Returns an estimate of the bytes of memory that it owns, as of the end of the last command.
@@ -197,7 +221,8 @@ impl Nodes {
     fn add(&mut self, number: u64, node: Node, revision: Revision, change: NodeChange) -> NodeRef {
         let (at, memory) = (NodeRef(self.loaded.len()), node.memory());
         self.memory += memory;
-        self.loaded.push(Loaded { number, node, revision, held: 0, memory: memory as u32, change, is_used: true });
+        let (memory, earlier) = (memory as u32, NodeChange::None);
+        self.loaded.push(Loaded { number, node, revision, held: 0, memory, change, earlier, is_used: true });
         self.by_number.insert_unique(hash_of(number), (number, at), |(number, _)| hash_of(*number));
         at
     }
@@ -294,8 +319,36 @@ impl Nodes {
         self.tree = None;
     }
 
-    /// Undoes all changes of the current command.
+    /// Ends a command of a transaction. Its changes can still be undone, but the next command does not pay for them.
+    pub(super) fn end_part(&mut self) {
+        for at in self.changed.drain(..) {
+            let loaded = &mut self.loaded[at.0];
+            if loaded.earlier == NodeChange::None {
+                self.earlier.push(at);
+            }
+            loaded.earlier = loaded.earlier.then(std::mem::take(&mut loaded.change));
+        }
+    }
+
+    /// Returns whether [earlier commands](Nodes::end_part) of the current transaction have changed a node.
+    pub(super) fn has_earlier_changes(&self) -> bool {
+        !self.earlier.is_empty()
+    }
+
+    /// Makes the changes of all commands of a transaction count as those of one command.
+    pub(super) fn join_parts(&mut self) {
+        self.end_part();
+        for at in self.earlier.drain(..) {
+            let loaded = &mut self.loaded[at.0];
+            loaded.change = std::mem::take(&mut loaded.earlier);
+            self.changed.push(at);
+        }
+        self.earlier.shrink_to(IDLE_CHANGES);
+    }
+
+    /// Undoes all changes of the current command or transaction.
     pub(super) fn roll_back(&mut self) {
+        self.join_parts();
         while let Some(at) = self.journal.last() {
             self.journal.undo_last(self.loaded.get_mut(at.0).map_or(&mut self.root, |loaded| &mut loaded.node));
         }
@@ -437,8 +490,13 @@ impl Nodes {
         self.held
     }
 
-    /// Encodes a record into `buffer` and visits it, unless it is that of a deleted node.
-    fn visit_record(
+    /// Returns the node with a number, if it is dirty.
+    fn dirty(&self, number: u64) -> Option<NodeRef> {
+        self.find(number).filter(|at| self.loaded[at.0].held > 0)
+    }
+
+    /// Encodes a record into `buffer` and visits it, unless it is that of a node that is no longer dirty.
+    pub(super) fn visit_record(
         &self,
         unwritten: Unwritten,
         buffer: &mut Vec<u8>,
@@ -447,7 +505,7 @@ impl Nodes {
         let (number, value, revision, held) = match unwritten {
             Unwritten::Tombstone { number, revision, held } => (number, None, revision, held),
             Unwritten::Node(number) => {
-                let Some(loaded) = self.find(number).map(|at| &self.loaded[at.0]) else { return Ok(()) };
+                let Some(loaded) = self.dirty(number).map(|at| &self.loaded[at.0]) else { return Ok(()) };
                 buffer.clear();
                 encode_padded(buffer, &loaded.node);
                 (number, Some(&buffer[..]), loaded.revision, loaded.held)
@@ -458,13 +516,22 @@ impl Nodes {
         visit(DirtyRecord { key, value, value_type, revision, expires_at_ms: 0, held: held.into() })
     }
 
+    /// Returns each record that must be written back once, oldest first.
+    fn distinct_unwritten(&self) -> impl Iterator<Item = Unwritten> {
+        let mut seen = BTreeSet::new();
+        self.unwritten.iter().copied().filter(move |unwritten| match *unwritten {
+            Unwritten::Node(number) => self.dirty(number).is_some() && seen.insert(number),
+            Unwritten::Tombstone { .. } => true,
+        })
+    }
+
     /// Visits all records that must be written back.
     pub(super) fn for_each_dirty(
         &self,
         visit: &mut dyn FnMut(DirtyRecord<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let mut buffer = Vec::new();
-        self.unwritten.iter().try_for_each(|unwritten| self.visit_record(*unwritten, &mut buffer, visit))
+        self.distinct_unwritten().try_for_each(|unwritten| self.visit_record(unwritten, &mut buffer, visit))
     }
 
     /// Passes the oldest dirty records to `write`, until at most `max_held` bytes are held. A record that cannot be
@@ -486,8 +553,33 @@ impl Nodes {
             });
         }
         if self.held == 0 {
-            self.unwritten = VecDeque::new();
+            (self.unwritten, self.replaced) = (VecDeque::new(), 0);
         }
         Ok(())
+    }
+
+    /// Frees a node whose record an effect has written, or deleted at a revision. Returns the bytes of disk space that
+    /// are no longer held for it.
+    pub(super) fn forget(&mut self, number: u64, deleted_at: Option<Revision>) -> u64 {
+        let Some(at) = self.find(number) else { return 0 };
+        let held = self.loaded[at.0].held;
+        self.free(at);
+        self.replaced += usize::from(held > 0);
+        if self.replaced > self.unwritten.len() / 2 {
+            (self.unwritten, self.replaced) = (self.distinct_unwritten().collect(), 0);
+        }
+        // If the node had no record yet, the effect may have left no tombstone.
+        if let (Some(revision), 1..) = (deleted_at, held) {
+            self.unwritten.push_back(Unwritten::Tombstone { number, revision, held });
+            return 0;
+        }
+        self.held -= u64::from(held);
+        held.into()
+    }
+
+    /// Takes the root of a later version of the same tree.
+    pub(super) fn take_root(&mut self, later: Nodes) {
+        assert_eq!(self.tree, later.tree, "a tree keeps its id");
+        (self.root, self.last_number) = (later.root, later.last_number);
     }
 }

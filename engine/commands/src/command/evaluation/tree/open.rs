@@ -98,7 +98,7 @@ impl Tree {
         let Some(loan) = cx.view.loan(Key::new(cx.database, name)) else { return Ok(()) };
         let tree = loan.borrow()?;
         // Disk space is held only for dirty records.
-        if tree.held() > 0 { Err(tree.needs_private_copy().into()) } else { Ok(()) }
+        if tree.held() > 0 || tree.nodes.has_earlier_changes() { Err(tree.needs_private_copy().into()) } else { Ok(()) }
     }
 
     /// Writes a copy of a collection, including its nodes and its expiry, under `name`.
@@ -118,10 +118,17 @@ impl Tree {
         if self.is_gone() || self.nodes.root().is_leaf() != self.nodes.tree().is_none() {
             return Err(self.needs_private_copy().into());
         }
+        let (count, len) = self.mark_saved();
+        cx.pay_for_records(count, len)
+    }
+
+    /// Makes a resident tree wait for its commit. Returns the number of changed records, and the bytes of their names
+    /// and values.
+    #[inline(always)]
+    pub(super) fn mark_saved(&mut self) -> (u64, usize) {
         let (ChangedRecords { count, len, has_grown }, head_len) = (self.nodes.changed_records(), self.head_len());
-        cx.pay_for_records(count + 1, len + self.owner.name.len() + head_len)?;
         self.edit = Edit::Saved { has_grown: has_grown || self.head_shortfall(head_len) > 0 };
-        Ok(())
+        (count + 1, len + self.owner.name.len() + head_len)
     }
 
     /// Turns the changes of a private tree into effects, and leaves the tree in `cx.trees` unless the change is large.
@@ -161,9 +168,8 @@ impl OpenTree<'_> {
         elements: u64,
         field_expiry: FieldExpiry,
     ) -> Evaluated<()> {
-        if field_expiry != self.summary.field_expiry {
-            // W1: scans and the search for expired keys read these times from the stored head.
-            self.require_private()?;
+        // These times change only together with the entries.
+        if self.is_changed() {
             self.summary.field_expiry = field_expiry;
         }
         self.save_counting(cx, elements)

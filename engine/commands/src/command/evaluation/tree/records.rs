@@ -25,6 +25,7 @@ use crate::error::Fault;
 use crate::key::{Key, Space, ValueType};
 use crate::position::Revision;
 use serde::{Deserialize, Serialize};
+use std::num::NonZero;
 use std::path::Path;
 
 /// Records are padded to a power of two up to this length, and beyond it to a multiple of it.
@@ -216,6 +217,19 @@ impl<'a> Head<'a> {
         let len = varint::take(&mut self.metadata).filter(|len| (1..=CHUNK_LEN as u64).contains(len))?;
         let is_valid = self.data_len <= HIGHEST_MAX_VALUE_LEN as u64 && self.elements == self.data_len.div_ceil(len);
         is_valid.then_some(len as usize)
+    }
+
+    /// Returns the number of entries if the root has them all, and that number follows from the elements.
+    #[inline]
+    pub(super) fn entries_in_root(&self, value_type: ValueType) -> Option<NonZero<u32>> {
+        let entries = match value_type {
+            _ if self.tree.is_some() || self.field_expiry.is_set() => return None,
+            ValueType::List | ValueType::Set | ValueType::Hash => self.elements,
+            ValueType::SortedSet => self.elements.checked_mul(2)?,
+            ValueType::String | ValueType::ChunkedString | ValueType::Stream => return None,
+        };
+        // An entry takes at least two bytes.
+        NonZero::new(entries.try_into().ok().filter(|_| entries <= self.root.len() as u64 / 2)?)
     }
 
     pub(super) fn decode(mut value: &'a [u8]) -> Option<Head<'a>> {

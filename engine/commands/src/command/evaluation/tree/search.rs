@@ -9,13 +9,15 @@
 //! For each child, a branch has a *link*, which counts the entries below it, and a *separator*, or lower bound of its
 //! keys. A very long separator is truncated, and then does not decide for the keys that start with it.
 
-use super::node::{ChildRanks, Node, NodeRef};
+use super::node::{ChildRanks, Node, NodeRef, compare_keys};
 use super::{Tree, WORK_PER_ENTRY, separator};
 use crate::command::evaluation::missing::{TryEach, add_missing};
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation, Stop};
 use crate::command::range::Order;
 use crate::command::sizes::Limit;
+use smallvec::SmallVec;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 /// The work of searching one node.
@@ -29,6 +31,11 @@ const WORK_BEFORE_FREEING: u64 = 16 << 10;
 /// beyond, which the next pops or pages will need.
 const READ_AHEAD_FACTOR: u64 = 8;
 const READ_AHEAD_LEN: u64 = 32 << 10;
+
+/// The leaves of a tree with this many levels of branches are unlikely to be in the CPU's cache.
+const COLD_LEVELS: usize = 3;
+/// The number of keys that are worth [prefetching](Tree::prefetch) together.
+pub(super) const PREFETCHED_KEYS: usize = 16;
 
 pub(super) type Visitor<'v, T> = dyn FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<T> + 'v;
 
@@ -126,8 +133,15 @@ impl Tree {
         if is_paid { Ok(()) } else { cx.spend(Limit::Work, self.nodes.get(leaf).work()) }
     }
 
+    /// Gives the root an index, if it was opened without one.
+    #[inline(always)]
+    fn index_root(&mut self) -> Evaluated<()> {
+        if self.nodes.ensure_root_index() { Ok(()) } else { Err(self.malformed().into()) }
+    }
+
     /// Loads the nodes down to a target, and records the way in `path`.
     pub(super) fn descend(&mut self, cx: &mut Evaluation<'_>, mut target: Target, key: &[u8]) -> Evaluated<Position> {
+        self.index_root()?;
         self.path.clear();
         let (mut at, mut count, mut node) = (NodeRef::ROOT, self.summary.len, self.nodes.root());
         while !node.is_leaf() {
@@ -157,10 +171,27 @@ impl Tree {
             }
             at = self.nodes.load(cx, link, height)?;
             (count, node) = (link.count, self.nodes.get(at));
+            if height == 1 && self.path.len() >= COLD_LEVELS && matches!(target, Target::Key) {
+                node.prefetch();
+            }
         }
         let position = target.in_leaf(at, node, key);
         self.pay_for_leaf(cx, at)?;
         position.ok_or_else(|| self.malformed().into())
+    }
+
+    /// Asks the CPU for the nodes in memory that searches for some keys will reach. It takes each step for all keys
+    /// together, so that their cache misses overlap.
+    pub(super) fn prefetch(&self, keys: &[impl AsRef<[u8]>]) {
+        let root = self.nodes.root();
+        let mut reached: SmallVec<_, PREFETCHED_KEYS> = keys.iter().map(|key| (key.as_ref(), root)).collect();
+        for height in (0..root.height()).rev() {
+            let links: SmallVec<_, PREFETCHED_KEYS> =
+                reached.drain(..).map(|(key, node)| (key, node.link(node.floor(key)).number)).collect();
+            reached.extend(links.into_iter().filter_map(|(key, it)| Some((key, self.nodes.get(self.nodes.find(it)?)))));
+            reached.retain(|(_, node)| node.height() == height && node.len() > 0);
+            reached.iter().filter(|_| height <= 1).for_each(|(_, node)| node.prefetch());
+        }
     }
 
     /// Returns the index of a branch's child for a long key. Where a truncated bound does not decide, it compares the
@@ -213,8 +244,24 @@ impl Tree {
     /// Returns the value of a key.
     pub(in crate::command) fn get(&mut self, cx: &mut Evaluation<'_>, key: &[u8]) -> Evaluated<Option<&[u8]>> {
         self.pay_for_descent(cx, key)?;
+        // Only a second search is worth an index.
+        if !self.nodes.root().has_index() && !std::mem::replace(&mut self.was_searched, true) {
+            return self.find_in_root(key);
+        }
         let position = self.descend(cx, Target::Key, key)?;
         Ok(self.entry_at(position).map(|(_, value)| value))
+    }
+
+    /// Passes the entries of a root that is a leaf until it reaches a key.
+    fn find_in_root(&self, key: &[u8]) -> Evaluated<Option<&[u8]>> {
+        let (root, mut passed) = (self.nodes.root(), 0);
+        for (other, value) in root.entries(0) {
+            match compare_keys(other, key) {
+                Ordering::Less => passed += 1,
+                order => return Ok(order.is_eq().then_some(value)),
+            }
+        }
+        if passed == root.len() { Ok(None) } else { Err(self.malformed().into()) }
     }
 
     /// Returns the key and value at a rank, which must exist.
@@ -264,8 +311,15 @@ impl Tree {
         let node = self.nodes.get(at);
         if node.is_leaf() {
             self.pay_for_leaf(cx, at)?;
+            if order == Order::Descending {
+                self.index_root()?;
+            }
             let leaf = self.nodes.get(at);
-            for (key, value) in order.arrange(leaf.indexes(&ranks)).map(|index| leaf.entry(index)) {
+            let indexes = leaf.indexes(&ranks);
+            let mut ascending = leaf.entries(indexes.start);
+            for index in indexes.rev() {
+                let entry = if order == Order::Ascending { ascending.next() } else { Some(leaf.entry(index)) };
+                let (key, value) = entry.ok_or_else(|| self.malformed())?;
                 cx.spend(Limit::Work, WORK_PER_ENTRY)?;
                 if visit(cx, key, value)? == Walk::Stop {
                     return Ok(Walk::Stop);

@@ -4,7 +4,9 @@
 
 use super::{KeyTable, Slot, Version};
 use crate::command::evaluation::view::{RangeView, Stored, View, Walk};
+use crate::command::execution::local_read::ReadTime;
 use crate::command::ownership::Ownership;
+use crate::command::plan::PlannedKey;
 use crate::command::range::{Order, Range};
 use crate::command::settings::EvaluationSettings;
 use crate::error::Fault;
@@ -53,6 +55,18 @@ impl KeyTable {
             None if self.is_flushed() => Ok(None),
             None => base.stored(key),
         }
+    }
+}
+
+impl KeyTable {
+    /// Returns whether a key or one of its fields may have expired by the clock, but not by the log's time.
+    pub fn doubts(&self, key: PlannedKey<'_>, base: &dyn View, time: ReadTime) -> bool {
+        // The times in a head are current even if its tree is dirty (W1). A fault shows again in the command.
+        let stored = self.stored_in(self.find(key.hash, key.key), key.key, base).ok().flatten();
+        stored.is_some_and(|stored| {
+            stored.is_visible_at(time.settled_ms)
+                && (!stored.is_visible_at(time.now_ms) || stored.field_expiry().has_begun(time.now_ms))
+        })
     }
 }
 

@@ -10,6 +10,11 @@
 //! A run is `00nnnnnn` or `01nnnnnn nnnnnnnn` for n + 1 zeros, or `1vvvvvnn` for n + 1 times the value v + 1.
 
 use crate::command::reply::CommandError;
+use parking_lot::Mutex;
+use std::borrow::Cow;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
@@ -22,6 +27,9 @@ pub(super) const MAX_LEN: usize = HEADER_LEN + 2 * REGISTERS;
 /// The longest sparse string that is written, in bytes.
 const MAX_SPARSE_LEN: usize = 3000;
 const MAX_SPARSE_VALUE: u8 = 32;
+
+/// The counts of this many dense sketches are remembered.
+const KNOWN_COUNTS: usize = 4096;
 
 /// An index and a value.
 type Register = (u16, u8);
@@ -71,9 +79,9 @@ impl<'a> Encoded<'a> {
         (if self.is_dense { DENSE_LEN / 4 } else { 24 * self.body.len().min(MAX_LEN) }) as u64
     }
 
-    pub(super) fn decode(mut self) -> Result<Sketch, CommandError> {
+    pub(super) fn decode(mut self) -> Result<Sketch<'a>, CommandError> {
         if self.is_dense {
-            return Ok(Sketch::Dense(self.body.to_vec()));
+            return Ok(Sketch::Dense(self.body.into()));
         }
         let (mut registers, mut index) = (Vec::new(), 0_u16);
         let mut next = || self.body.split_off_first().copied().ok_or(CommandError::CorruptHyperLogLog);
@@ -94,15 +102,15 @@ impl<'a> Encoded<'a> {
 }
 
 /// A HyperLogLog in memory. Once dense, it stays so.
-pub(super) enum Sketch {
+pub(super) enum Sketch<'a> {
     /// The registers that are not zero, in ascending order.
     Sparse(Vec<Register>),
-    /// The encoded registers, four in every three bytes.
-    Dense(Vec<u8>),
+    /// The encoded registers, four in every three bytes. Only a change copies them.
+    Dense(Cow<'a, [u8]>),
 }
 
-impl Sketch {
-    pub(super) const EMPTY: Sketch = Sketch::Sparse(Vec::new());
+impl Sketch<'_> {
+    pub(super) const EMPTY: Sketch<'static> = Sketch::Sparse(Vec::new());
 
     /// Raises a register to at least a value. Returns whether that changed it.
     #[inline]
@@ -117,40 +125,38 @@ impl Sketch {
                 Err(at) => registers.insert(at, (index, value)),
             },
             Sketch::Dense(bytes) => {
-                let (group, shift) = (&mut bytes.as_chunks_mut().0[usize::from(index / 4)], index % 4 * 6);
-                let bits = bits_of(*group);
+                let (group, shift) = (usize::from(index / 4), index % 4 * 6);
+                let bits = bits_of(bytes.as_chunks().0[group]);
                 if bits >> shift & 0x3f >= value.into() {
                     return false;
                 }
-                group.copy_from_slice(&(bits & !(0x3f << shift) | u32::from(value) << shift).to_le_bytes()[..3]);
+                let [raised @ .., _] = (bits & !(0x3f << shift) | u32::from(value) << shift).to_le_bytes();
+                bytes.to_mut().as_chunks_mut().0[group] = raised;
             }
         }
         true
     }
 
-    /// Visits at least the registers that are not zero.
-    fn for_each(&self, mut visit: impl FnMut(Register)) {
-        match self {
-            Sketch::Sparse(registers) => registers.iter().copied().for_each(visit),
-            Sketch::Dense(bytes) => {
-                for (group, bits) in (0..).zip(bytes.as_chunks().0.iter().copied().map(bits_of)) {
-                    (0..4_u16).for_each(|at| visit((4 * group + at, (bits >> (6 * at)) as u8 & 0x3f)));
+    pub(super) fn merge(&mut self, other: Sketch<'_>) {
+        match (&mut *self, other) {
+            (Sketch::Dense(own), Sketch::Dense(other)) => {
+                for (own, other) in own.to_mut().as_chunks_mut().0.iter_mut().zip(other.as_chunks().0) {
+                    *own = higher_registers(*own, *other);
                 }
             }
+            (Sketch::Sparse(own), Sketch::Dense(other)) => {
+                let own = Sketch::Sparse(std::mem::take(own));
+                *self = Sketch::Dense(other.into_owned().into());
+                self.merge(own);
+            }
+            (Sketch::Sparse(own), Sketch::Sparse(other)) if own.is_empty() => *own = other,
+            (_, Sketch::Sparse(other)) => other.into_iter().for_each(|register| _ = self.raise(register)),
         }
-    }
-
-    pub(super) fn merge(&mut self, mut other: Sketch) {
-        // The union is symmetric, so start from the other sketch if this one is empty, or if only that is dense.
-        if matches!(self, Sketch::Sparse(own) if own.is_empty() || matches!(other, Sketch::Dense(_))) {
-            std::mem::swap(self, &mut other);
-        }
-        other.for_each(|register| _ = self.raise(register));
     }
 
     #[cold]
     fn make_dense(&mut self) {
-        self.merge(Sketch::Dense(vec![0; DENSE_LEN]));
+        self.merge(Sketch::Dense(vec![0; DENSE_LEN].into()));
     }
 
     pub(super) fn encode(mut self) -> Vec<u8> {
@@ -179,16 +185,67 @@ impl Sketch {
         self.encode()
     }
 
-    /// Returns the improved estimate of O. Ertl, *New cardinality estimation algorithms for HyperLogLog sketches*
-    /// (2017). It needs only operations that IEEE 754 defines exactly, so it is equal on all platforms (E2).
+    /// Returns the estimated number of elements.
     pub(super) fn count(&self) -> i64 {
-        let (mut histogram, all) = ([0_u32; 64], REGISTERS as f64);
-        self.for_each(|(_, value)| histogram[usize::from(value)] += 1);
-        let zeros = all - f64::from(histogram[1..].iter().sum::<u32>());
-        let saturated = all * tau(1.0 - f64::from(histogram[MAX_VALUE]) / all);
-        let sum = histogram[1..MAX_VALUE].iter().rfold(saturated, |sum, count| (sum + f64::from(*count)) / 2.0);
-        (std::f64::consts::LOG2_E / 2.0 * all * all / (sum + all * sigma(zeros / all))).round() as i64
+        match self {
+            Sketch::Sparse(registers) => {
+                let mut histogram = [0; 64];
+                registers.iter().for_each(|(_, value)| histogram[usize::from(*value)] += 1);
+                estimate(&histogram)
+            }
+            Sketch::Dense(bytes) => count_dense(bytes),
+        }
     }
+}
+
+/// Counts dense registers, or returns the count that it has computed for the same bytes before. Hashing them takes a
+/// tenth of the time. A revision would not identify them, because drafts and transactions reuse theirs.
+fn count_dense(bytes: &[u8]) -> i64 {
+    static KNOWN: Mutex<[(u128, i64); KNOWN_COUNTS]> = Mutex::new([(0, 0); KNOWN_COUNTS]);
+    // A secret seed keeps clients from making two sketches collide.
+    static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
+    let hash = xxh3_128_with_seed(bytes, *SEED);
+    let (at, mut histograms) = (hash as usize % KNOWN_COUNTS, [[0_u32; 64]; 4]);
+    if let (known, count) = KNOWN.lock()[at]
+        && known == hash
+    {
+        return count;
+    }
+    // Most registers have one of a few values. With one histogram, each increment would wait for the previous one.
+    for bits in bytes.as_chunks().0.iter().copied().map(bits_of) {
+        histograms.iter_mut().zip([0, 6, 12, 18]).for_each(|(it, shift)| it[(bits >> shift & 0x3f) as usize] += 1);
+    }
+    let count = estimate(&std::array::from_fn(|value| histograms.iter().map(|it| it[value]).sum()));
+    KNOWN.lock()[at] = (hash, count);
+    count
+}
+
+/// Returns the improved estimate of O. Ertl, *New cardinality estimation algorithms for HyperLogLog sketches* (2017),
+/// given the number of registers with each value above 0. It needs only operations that IEEE 754 defines exactly, so it
+/// is equal on all platforms (E2).
+fn estimate(histogram: &[u32; 64]) -> i64 {
+    let all = REGISTERS as f64;
+    let zeros = all - f64::from(histogram[1..].iter().sum::<u32>());
+    let saturated = all * tau(1.0 - f64::from(histogram[MAX_VALUE]) / all);
+    let sum = histogram[1..MAX_VALUE].iter().rfold(saturated, |sum, count| (sum + f64::from(*count)) / 2.0);
+    (std::f64::consts::LOG2_E / 2.0 * all * all / (sum + all * sigma(zeros / all))).round() as i64
+}
+
+/// Returns the higher of each pair of eight encoded registers.
+#[inline(always)]
+fn higher_registers(one: [u8; 6], other: [u8; 6]) -> [u8; 6] {
+    // Every second register, which leaves a spare bit above each.
+    const LANES: u64 = 0x03f_03f_03f_03f;
+    const SPARE: u64 = 0x040_040_040_040;
+    let [one, other] = [one, other].map(|[a, b, c, d, e, f]| u64::from_le_bytes([a, b, c, d, e, f, 0, 0]));
+    let higher = |one: u64, other: u64| {
+        // A spare bit survives the subtraction if the register of `one` is at least as high.
+        let spare = ((one & LANES | SPARE) - (other & LANES)) & SPARE;
+        let from_one = spare - (spare >> 6);
+        one & from_one | other & (LANES ^ from_one)
+    };
+    let [bytes @ .., _, _] = (higher(one, other) | higher(one >> 6, other >> 6) << 6).to_le_bytes();
+    bytes
 }
 
 fn bits_of([low, middle, high]: [u8; 3]) -> u32 {
@@ -214,9 +271,14 @@ mod tests {
     use proptest::prelude::{any, proptest};
 
     fn registers(sketch: &Sketch) -> Vec<(u16, u8)> {
-        let mut all = Vec::new();
-        sketch.for_each(|register| all.extend((register.1 > 0).then_some(register)));
-        all
+        match sketch {
+            Sketch::Sparse(registers) => registers.clone(),
+            Sketch::Dense(bytes) => {
+                let bit = |at: usize| bytes[at / 8] >> (at % 8) & 1;
+                let value = |index: u16| (0..6).map(|at| bit(6 * usize::from(index) + at) << at).sum();
+                (0..1 << 14).map(|index| (index, value(index))).filter(|(_, value)| *value > 0).collect()
+            }
+        }
     }
 
     #[test]
@@ -228,7 +290,25 @@ mod tests {
             assert_eq!(value.len() == HEADER_LEN + DENSE_LEN, count > 1000);
             assert!((Encoded::new(&value).unwrap().decode().unwrap().count() - count).abs() <= count / 40);
         }
-        assert_eq!(Sketch::Dense(vec![0xff; DENSE_LEN]).count(), i64::MAX);
+        assert_eq!(Sketch::Dense(vec![0xff; DENSE_LEN].into()).count(), i64::MAX);
+    }
+
+    #[test]
+    fn union_equals_the_sketch_of_all_elements_and_is_counted_anew() {
+        let sketch_of = |elements: std::ops::Range<u32>| {
+            let mut sketch = Sketch::EMPTY;
+            elements.for_each(|element| _ = sketch.raise(register_of(&element.to_le_bytes())));
+            sketch.encode()
+        };
+        for (split, end) in [(0, 9000), (100, 200), (100, 9000), (8900, 9000), (9000, 30_000)] {
+            let values = [0..split, split..end, 0..end].map(sketch_of);
+            let [mut union, other, all] = values.each_ref().map(|it| Encoded::new(it).unwrap().decode().unwrap());
+            let before = union.count();
+            union.merge(other);
+            assert_eq!(registers(&union), registers(&all));
+            assert_eq!(union.count(), Sketch::Sparse(registers(&all)).count());
+            assert!(union.count() > before);
+        }
     }
 
     #[test]

@@ -2,7 +2,6 @@
 //! count members in the order of their scores, from 0.
 
 use super::{Edge, Page, Selection, count};
-use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::tree::{OpenTree, Tree};
 use crate::command::evaluation::view::Walk;
 use crate::command::evaluation::{Evaluated, Evaluation};
@@ -226,7 +225,7 @@ impl<'a> SortedSet<'a> {
                 keys.push(member_key(BY_MEMBER, split(unprefixed(key)).1));
                 Ok(true)
             })?;
-            return keys.iter().try_each(|key| self.0.remove(cx, key).map(drop));
+            return self.0.remove_each(cx, &keys);
         }
         let (first, last) = (self.0.at(cx, entries.start)?.0.to_vec(), self.0.at(cx, entries.end - 1)?.0.to_vec());
         let range = split(unprefixed(&first))..=split(unprefixed(&last));

@@ -28,6 +28,7 @@ mod job;
 mod joining;
 mod leadership_transfer;
 mod log_preparation;
+mod lull;
 mod members;
 mod notices;
 mod options;

@@ -11,6 +11,9 @@ use zstd::bulk::{Compressor, Decompressor};
 const MIN_LEN: usize = 64 << 10;
 /// Maximum number of payloads skipped after one that did not shrink.
 const MAX_SKIP: u32 = 64;
+/// This level only looks for repetitions. Coding the other bytes too would take as long as all the rest of a write.
+const BATCH_LEVEL: i32 = -1;
+/// The level for commands that may not fit into a batch otherwise.
 const LEVEL: i32 = 1;
 
 /// Compresses payloads, with exponential backoff after incompressible ones.
@@ -42,7 +45,7 @@ impl Compression {
             return None;
         }
         if self.compressor.is_none() {
-            self.compressor = Compressor::new(LEVEL).ok();
+            self.compressor = Compressor::new(BATCH_LEVEL).ok();
         }
         match self.compressor.as_mut()?.compress(payload) {
             Ok(compressed) if compressed.len() < payload.len() / 8 * 7 => {

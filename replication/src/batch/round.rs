@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skink_engine::command::FLUSH_ADVICE;
-use skink_engine::command::{Action, Flush, Plan, ScriptId};
+use skink_engine::command::{Action, Flush, Plan, ReadTime, ScriptId};
 use skink_engine::engine::{Draft, Drafted, DraftedChanges, Engine, InFlight};
 use skink_engine::env::Clock;
 use skink_engine::position::Instance;
@@ -83,7 +83,7 @@ pub enum Ending {
     Refuse(Refusal),
 }
 
-/// A call that has run. Its reply is valid only once the round's guard has passed (L3).
+/// A call that has run. Its reply is valid only once the round is confirmed (L3).
 pub(crate) struct Completed {
     pub(crate) reply: Result<Bytes, Refusal>,
     pub(crate) has_writes: bool,
@@ -133,6 +133,8 @@ pub(crate) struct Results {
     pub(crate) abort_observer: Option<AbortObserver>,
     /// Whether the next call must wait for a batch in flight.
     pub(crate) has_conflict: bool,
+    /// Whether the replies hold only once the log has the round's batch, even if that is empty.
+    pub(crate) needs_log: bool,
     /// The outcome of the transactions, if the round has finished and its draft has no other writes.
     pub(crate) drafted: Option<(Drafted, DraftedChanges)>,
 }
@@ -263,19 +265,21 @@ pub struct Round {
 }
 
 impl Round {
-    /// Creates the round for a batch with this instance and ordered time, and of at most `max_len` bytes.
+    /// Creates the round for a batch with this instance and ordered time, and of at most `max_len` bytes. The log before
+    /// it has the settled time.
     pub(crate) fn new(
         engine: &Arc<Engine>,
-        (instance, now_ms): (Instance, u64),
+        (instance, time): (Instance, ReadTime),
         in_flight: Option<InFlight>,
         max_len: usize,
         calls: Vec<Bytes>,
     ) -> (Round, RoundHandle) {
-        let draft = Some(Draft::new(engine, instance.revision(0), now_ms, max_len));
+        let mut draft = Draft::new(engine, instance.revision(0), time.now_ms, max_len);
+        draft.set_settled_time(time.settled_ms);
         let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default(), extension: Arc::default() };
         let round = Round {
             calls: calls.into_iter(),
-            draft,
+            draft: Some(draft),
             in_flight,
             admission: Weak::new(),
             max_len,
@@ -342,6 +346,7 @@ impl Round {
         let mut results = self.results.lock();
         results.stage = Stage::BetweenCalls;
         results.has_conflict = draft.has_conflict();
+        results.needs_log = draft.needs_log();
         let script = results.script.take();
         // The first call always fits. One that does not, or that must wait for disk space or for a batch in flight, is
         // left for a later round.

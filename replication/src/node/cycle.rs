@@ -103,13 +103,15 @@ impl Node {
             return Ok(());
         }
         recovery.begin_cycle(core);
+        self.scripts.advance(core, recovery);
+        self.scripts.take_confirmations().into_iter().for_each(|read| self.when_current(read));
+        let Node { core, recovery, .. } = self;
         // A read needs only the headers of the decided batches that do not write its keys, and so no local write.
         let learns_ahead = learner::is_learner(core, recovery) || self.reads.batches().next().is_some();
         core.ordering.paxos.learn_ahead(learns_ahead);
         if let Some(read) = self.reads.start_index_request(core.cx.request_clock.now()) {
             core.ordering.paxos.handle(Event::ReadArrived { read });
         }
-        self.scripts.advance(core, recovery);
         // A script round may start only once the queued proposals have had their turn (L4).
         let has_turn =
             !self.scripts.holds_proposals() && self.flow.order_proposals(core, recovery, &self.checkpoints)?;

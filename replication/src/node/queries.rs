@@ -267,6 +267,11 @@ impl Node {
         self.core.ordering.batches.len() + self.recovery.held_batches() + self.scripts.outstanding()
     }
 
+    /// Returns whether the runtime is running a script round, whose end it will report.
+    pub fn is_running_round(&self) -> bool {
+        self.scripts.is_running_round()
+    }
+
     /// Returns whether a quorum and a leader are reachable.
     pub fn can_commit(&self) -> bool {
         self.core.ordering.can_commit(&self.core.cx.peers)

@@ -16,6 +16,7 @@ mod completions;
 mod forwarding;
 mod in_flight;
 mod links;
+mod proposed;
 mod rounds;
 mod runaways;
 
@@ -24,6 +25,7 @@ use crate::batch::round::{Caller, KILL_CALL, Owner, SubmissionReply};
 use crate::constants::timeouts::BUSY_LEASE_TICKS;
 use crate::core::Core;
 use crate::core::context::Context;
+use crate::core::context::output::ReadBatch;
 use crate::core::ordering::Ordering;
 use crate::core::peers::message::ScriptMessage;
 use crate::paxos::{ReplicaId, SessionNumber};
@@ -90,6 +92,11 @@ impl Scripts {
         self.receive_own(&mut core.cx, &core.ordering);
     }
 
+    /// Takes the reads that must confirm this leader, for rounds that have no batch.
+    pub(super) fn take_confirmations(&mut self) -> Vec<ReadBatch> {
+        std::mem::take(&mut self.rounds.confirmations)
+    }
+
     /// Handles the messages that this replica has sent to itself.
     fn receive_own(&mut self, cx: &mut Context, ordering: &Ordering) {
         while let Some(message) = self.links.take_own() {
@@ -123,6 +130,10 @@ impl Scripts {
 
     pub(super) fn has_work(&self, core: &Core) -> bool {
         self.rounds.has_work(core)
+    }
+
+    pub(super) fn is_running_round(&self) -> bool {
+        self.rounds.is_running()
     }
 
     pub(super) fn has_large_messages(&self) -> bool {

@@ -121,6 +121,10 @@ rules! {
     /// Scripts: it is appended only in the ballot in which it was drafted, and so after the batches that it has
     /// assumed.
     GuardPredecessors,
+    /// Scripts: a round without a batch is answered only after a quorum has confirmed its leader.
+    ConfirmReadOnlyRound,
+    /// Scripts: it is answered only after the batches beneath it have been executed.
+    AwaitBaseOfRound,
     /// Takeover: an up-to-date follower replaces a recovering leader.
     PreferUpToDate,
     /// Takeover: a follower replaces a leader that reaches fewer members.

@@ -16,7 +16,7 @@ mod sweeper;
 use crate::batch::Refusal;
 use crate::log_reader::archiver;
 use crate::paxos::Configuration;
-use crate::runtime::{CheckpointReply, Job, Shared};
+use crate::runtime::{CheckpointReply, Job, Shared, lull};
 use crate::thread::spawn;
 use parking_lot::{Condvar, Mutex};
 use reaper::Reaper;
@@ -100,6 +100,13 @@ pub(crate) struct Handle {
 impl Handle {
     pub(crate) fn push(&self, job: BackgroundJob) {
         self.common.state.lock().jobs.push(job);
+        self.common.wake.notify_all();
+    }
+
+    /// Makes the thread look for work now.
+    pub(crate) fn wake(&self) {
+        // With the lock, the thread is either waiting or has yet to see why it is woken.
+        let _state = self.common.state.lock();
         self.common.wake.notify_all();
     }
 
@@ -210,7 +217,8 @@ impl Worker {
             let job = {
                 let mut state = self.common.state.lock();
                 if state.jobs.is_empty() && !state.is_closed && !self.has_more_work {
-                    self.common.wake.wait_for(&mut state, self.reaper.interval());
+                    let is_quiet = self.reaper.interval() == STEP && self.shared.lull.is_on();
+                    self.common.wake.wait_for(&mut state, if is_quiet { lull::STEP } else { self.reaper.interval() });
                 }
                 if state.jobs.is_empty() && state.is_closed {
                     break;

@@ -22,7 +22,7 @@ use super::recovery_tracker::RecoveryTracker;
 use super::responder::SharedTransport;
 use super::wal_writers::{Completion, WalWriters};
 use super::watermark::WatermarkThread;
-use super::{Job, Notice, ReplicaOptions, Shared, health};
+use super::{Job, Notice, ReplicaOptions, Shared, health, lull};
 use crate::cluster::status::PublishedStatus;
 use crate::constants::timeouts::{
     ELECTION_TICKS, FETCH_RETRY_TICKS, LEADER_PROBE_TICKS, PAXOS_RESEND_TICKS, STALL_THRESHOLD,
@@ -50,6 +50,8 @@ use std::time::{Duration, Instant};
 pub(super) const TAIL_WRITES: usize = 64;
 /// Ticks processed together on an idle standalone server.
 const IDLE_TICKS: u32 = 10;
+/// The same in a [lull]. Other threads take a second without a turn for a stall.
+const LULL_TICKS: u32 = 40;
 /// Maximum checkpoint bytes queued for one peer.
 const DONATION_BACKLOG: usize = 1 << 20;
 /// Interval between health checks and status updates.
@@ -113,6 +115,8 @@ pub(super) struct Runner {
     events: Vec<TransportEvent>,
     next_tick: Instant,
     status_due: Instant,
+    /// When the last job came or was answered, or `None` in a [lull].
+    active_at: Option<Instant>,
     /// When the replica was told to stop, on the request clock.
     is_stopping: Option<Duration>,
     /// The membership state; `None` on a standalone server.
@@ -150,6 +154,7 @@ impl Runner {
             events: Vec::new(),
             next_tick: Instant::now(),
             status_due: Instant::now(),
+            active_at: Some(Instant::now()),
             is_stopping: None,
             has_corruption: false,
             roster,
@@ -172,6 +177,7 @@ impl Runner {
         result: Result<(), Fault>,
         background_thread: JoinHandle<Result<(), Fault>>,
     ) -> Result<(), Fault> {
+        self.note_activity(Instant::now());
         if let Err(fault) = &result {
             // Tell the peers now, so that they need not time out while this thread waits for a checkpoint.
             self.end_sessions(&format!("it stops: {fault}"));
@@ -265,13 +271,23 @@ impl Runner {
         self.shared.is_current.load(Ordering::Relaxed) && self.node.outstanding() == 0
     }
 
+    /// Ends the lull, or postpones the next one.
+    fn note_activity(&mut self, now: Instant) {
+        if self.active_at.replace(now).is_none() {
+            self.shared.lull.set(false);
+            self.background.wake();
+            self.shared.jobs.wake_up();
+        }
+    }
+
     /// Returns how long the loop may sleep if no event arrives.
     pub(super) fn timeout(&self) -> Duration {
         let has_work = self.node.has_work() || !self.shared.jobs.is_empty() || self.wal_writers.has_completion();
         if has_work || self.is_done() {
             return Duration::ZERO;
         }
-        let next = if self.is_idle() { self.next_tick + (IDLE_TICKS - 1) * TICK } else { self.next_tick };
+        let ticks = if self.active_at.is_some() { IDLE_TICKS } else { LULL_TICKS };
+        let next = if self.is_idle() { self.next_tick + (ticks - 1) * TICK } else { self.next_tick };
         next.saturating_duration_since(Instant::now()).min(self.node.pause().unwrap_or(Duration::MAX))
     }
 
@@ -308,12 +324,15 @@ impl Runner {
         self.events = events;
         let is_idle = self.is_idle();
         let jobs = self.shared.jobs.take();
+        if !jobs.is_empty() || !is_idle {
+            self.note_activity(now);
+        }
         for job in jobs {
             self.job(job)?;
         }
         if now >= self.next_tick {
             let missed = (now - self.next_tick).as_millis() / TICK.as_millis();
-            let ticks = if is_idle { 1 + missed.min(u128::from(IDLE_TICKS) - 1) as u32 } else { 1 };
+            let ticks = if is_idle { 1 + missed.min(u128::from(LULL_TICKS) - 1) as u32 } else { 1 };
             (0..ticks).try_for_each(|_| self.node.tick())?;
             *self.shared.incidents.lock() = self.node.incidents();
             // Ticks missed because of a slow disk or a busy CPU are skipped.
@@ -609,6 +628,11 @@ impl Runner {
             self.shared.admission.set_members(status.presence(), !status.is_recovering());
             self.node.set_yields_for_space(self.shared.admission.is_yielding());
             *self.shared.cluster_status.lock() = PublishedStatus::now(status);
+            if !self.is_idle() || self.shared.alarms.active().iter().next().is_some() {
+                self.note_activity(now);
+            } else if self.active_at.take_if(|at| now >= *at + lull::DELAY).is_some() {
+                self.shared.lull.set(true);
+            }
         }
     }
 }

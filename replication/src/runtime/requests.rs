@@ -35,6 +35,15 @@ impl Replica {
         self.shared.jobs.push(Job::Calls(owner, calls, caller, reply));
     }
 
+    /// Like [`Replica::submit_calls`], for a thread that expects no other calls. If the replica is standalone and no
+    /// other thread is running it, the caller begins the round itself. It never waits for the disk.
+    pub fn submit_calls_and_help(&self, owner: Owner, calls: Vec<Bytes>, caller: Caller, reply: SubmissionReply) {
+        let Some(standalone) = &self.standalone else { return self.submit_calls(owner, calls, Some(caller), reply) };
+        if self.shared.jobs.add(Job::Calls(owner, calls, Some(caller), reply)) {
+            standalone.help(false);
+        }
+    }
+
     /// Returns the maximum total size of a batch's commands, so that the batch fits in a WAL file and, in a cluster, in
     /// a message.
     pub fn max_batch_len(&self) -> usize {

@@ -3,7 +3,7 @@
 //! Trimming the heap or visiting all files would delay the replica thread, and the background thread can be busy for
 //! seconds.
 
-use super::Shared;
+use super::{Shared, lull};
 use crate::thread::spawn;
 use skink_engine::engine::DiskSpace;
 use skink_engine::env::memory;
@@ -31,7 +31,8 @@ impl ResourceMonitor {
         let thread = spawn("skink-resources", move || {
             let mut capacity = Capacity::default();
             // The first wait leaves the CPU and the disk to recovery.
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let pause = || if shared.lull.sleep(lull::STEP) { Duration::ZERO } else { INTERVAL };
+            while stopped.recv_timeout(pause()) == Err(RecvTimeoutError::Timeout) {
                 memory::maintain();
                 // Capacities are only compared between members.
                 let is_clustered = shared.options.cluster.is_some();

@@ -66,6 +66,7 @@ pub(super) struct Shared {
     pub(super) admission: Arc<Admission>,
     /// The replica thread's last sign of life, or *beat*, by which other threads detect a stall.
     pub(super) pulse: Pulse,
+    pub(super) lull: super::lull::Lull,
     pub(super) notices: Notices,
     pub(super) script_threads: ScriptThreads,
     pub(super) leadership_transfer: LeadershipTransfer,
@@ -107,6 +108,7 @@ impl Shared {
             repairs: Mutex::default(),
             expiry_guard: ExpiryGuard::new(node.ordered_time()),
             pulse: Pulse::default(),
+            lull: Default::default(),
             notices: Notices::default(),
             script_threads: ScriptThreads::default(),
             leadership_transfer: LeadershipTransfer::default(),

@@ -85,9 +85,10 @@ impl Standalone {
             && let Some(turn) = turn.as_mut().filter(|turn| !turn.is_last())
         {
             turn.take(may_write);
-            // The replica thread can sleep on if nothing is in flight, or if a writer thread will run the next turn.
+            // The replica thread can sleep on if nothing is in flight, or if another thread will run the next turn.
             let runner = &turn.runner;
-            let needs_no_timer = (runner.is_idle() || runner.wal_writers.is_busy()) && runner.node.pause().is_none();
+            let is_continued = runner.wal_writers.is_busy() || runner.node.is_running_round();
+            let needs_no_timer = (runner.is_idle() || is_continued) && runner.node.pause().is_none();
             if !turn.is_last() && needs_no_timer && !runner.timeout().is_zero() {
                 return;
             }

@@ -142,7 +142,7 @@ const COVERED: [Rule; 8] = [
 
 /// Rules tested elsewhere: the first needs partitions and has its own test, and the others are applied by the node,
 /// which only the whole-replica simulator runs.
-const ELSEWHERE: [Rule; 17] = [
+const ELSEWHERE: [Rule; 19] = [
     Rule::VoidPromise,
     Rule::ContinueInstances,
     Rule::PendingWriteIsLast,
@@ -150,6 +150,8 @@ const ELSEWHERE: [Rule; 17] = [
     Rule::MissLeavesUnsettled,
     Rule::GuardRounds,
     Rule::GuardPredecessors,
+    Rule::ConfirmReadOnlyRound,
+    Rule::AwaitBaseOfRound,
     Rule::PreferUpToDate,
     Rule::PreferConnected,
     Rule::PendingWriteChecksSlots,

@@ -45,6 +45,16 @@ impl World {
         self.send_calls(client, at, vec![vec![Instruction::Evaluate(increment())]])
     }
 
+    /// Sends a script that only reads the shared key.
+    fn call_reader(&mut self, client: usize, at: usize) -> usize {
+        let read = StringCommand::Read { key: "shared".into() }.into();
+        self.send_calls(client, at, vec![vec![Instruction::Evaluate(read)]])
+    }
+
+    fn is_acknowledged(&self, call: usize) -> bool {
+        matches!(self.checkers.scripts.calls[call].fate, Fate::Acknowledged(_))
+    }
+
     /// Sends a plain write, and returns the number of its operation.
     fn write(&mut self, client: usize, at: usize, command: Command) -> Result<u64, String> {
         let operation = self.clients.next_operation();
@@ -65,8 +75,8 @@ impl World {
                 writes.push((now, self.write(now as usize / 5 * 3 % WRITERS, at, write())?));
             }
             self.run_for(1)?;
-            let is_answered = |call: usize| matches!(self.checkers.scripts.calls[call].fate, Fate::Acknowledged(_));
-            waits[0].extend(calls.extract_if(.., |(_, call)| is_answered(*call)).map(|(sent, _)| now + 1 - sent));
+            waits[0]
+                .extend(calls.extract_if(.., |(_, call)| self.is_acknowledged(*call)).map(|(sent, _)| now + 1 - sent));
             let answered = writes.extract_if(.., |(_, operation)| !self.clients.operations.contains_key(operation));
             waits[1].extend(answered.map(|(sent, _)| now + 1 - sent));
         }
@@ -154,5 +164,44 @@ fn guard_that_ignores_its_predecessors_is_detected() {
     let failures = |rules| Vec::from_iter((0..4).filter_map(|it| rounds_meet_other_predecessors(rules, it).err()));
     assert_eq!(failures(Rules::default()), [""; 0]);
     let failures = failures(Rules::without(&[Rule::GuardPredecessors]));
+    assert!(failures.iter().any(|what| what.starts_with("SCRIPTS")), "{failures:?}");
+}
+
+#[test]
+fn script_that_only_reads_adds_nothing_to_the_log() {
+    let (mut world, leader) = cluster(1, Rules::default());
+    world.call(0, leader);
+    world.run_for(3 * ROUND_TRIP_MS).unwrap();
+    let last = world.reference.last();
+    let calls = [leader, (leader + 1) % 3].map(|at| world.call_reader(at, at));
+    world.run_for(3 * ROUND_TRIP_MS).unwrap();
+    assert!(calls.iter().all(|call| world.is_acknowledged(*call)));
+    assert_eq!(world.reference.last(), last);
+    world.finish().unwrap();
+}
+
+/// A leader is cut off, and gets a script that only reads `delay_ms` later. Its successor writes meanwhile. With
+/// `has_own_write`, it has an undecided script beneath that round.
+fn isolated_leader_reads(rules: Rules, delay_ms: u64, has_own_write: bool) -> Result<(), String> {
+    let (mut world, leader) = cluster(1, rules);
+    world.isolate(leader, 3000 * MS);
+    if has_own_write {
+        world.call(0, leader);
+    }
+    world.write(WRITERS - 1, (leader + 1) % 3, increment())?;
+    world.run_for(delay_ms)?;
+    world.call_reader(1, leader);
+    world.run_for(3000 + SETTLE_MS)?;
+    world.finish()
+}
+
+#[test]
+fn script_that_only_reads_needs_a_quorum() {
+    let failures = |rules| {
+        let cases = [5, 400, 700, 1000].into_iter().flat_map(|delay_ms| [(delay_ms, false), (delay_ms, true)]);
+        Vec::from_iter(cases.filter_map(|(delay_ms, own)| isolated_leader_reads(rules, delay_ms, own).err()))
+    };
+    assert_eq!(failures(Rules::default()), [""; 0]);
+    let failures = failures(Rules::without(&[Rule::ConfirmReadOnlyRound, Rule::AwaitBaseOfRound]));
     assert!(failures.iter().any(|what| what.starts_with("SCRIPTS")), "{failures:?}");
 }

@@ -18,8 +18,8 @@
 //!
 //! A *submission* is consecutive calls of one client, and its *origin* is that client's replica. A round is *long* once
 //! it has run for `BUSY_THRESHOLD`: the timeouts of other requests then pause. `add` queues a submission, and `begin`
-//! starts a round. `advance` ends it with `propose`, which submits its batch. Once that is executed, `advance` calls
-//! `settle`, which answers the calls.
+//! starts a round. `advance` ends it with `propose`, which submits its batch, if it needs one. Once it has a
+//! [verdict](super::proposed), `advance` calls `settle`, which answers the calls.
 //!
 //! A *proposal* is a batch that waits to be ordered. After a long hold, the state `Yielding` gives proposals their
 //! turn. A *runaway* is a call that is ended before the script timeout, for example by a *kill* (`SCRIPT KILL`).
@@ -27,18 +27,19 @@
 use super::completions::Completions;
 use super::in_flight::{PassedOn, UnexecutedBatches};
 use super::links::{Links, Route};
+use super::proposed::{Proposed, Verdict, verdict_on_first};
 use super::runaways::{Cause, Kill, Runaways, Suspect, is_busy, subject};
 use super::{is_kill, overloaded, submission_size};
 use crate::batch::admission::Reservation;
 use crate::batch::round::{CallOutcome, Completed, Owner, Results, Round, RoundHandle, Stage, TIME_SLICE, UserId};
-use crate::batch::{self, BatchOutcome, LocalBatch, LocalCommand, Refusal, WriteError};
+use crate::batch::{self, LocalBatch, LocalCommand, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_ROUND_CALLS, MAX_SUBMISSION_CALLS, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{
     BUSY_LEASE_TICKS, BUSY_PART, BUSY_REPORT_TICKS, BUSY_THRESHOLD, DRAIN_PART, MAX_BUSY_TIME, MAX_YIELD, SCRIPT_PART,
 };
 use crate::core::Core;
 use crate::core::context::Context;
-use crate::core::context::output::{BatchReply, Channel, Output};
+use crate::core::context::output::{Channel, Output, ReadBatch};
 use crate::core::ordering::Ordering;
 use crate::core::ordering::proposals::{ProposalGate, ROUND_PROXY};
 use crate::core::peers::clocks::Timestamp;
@@ -48,8 +49,7 @@ use crate::paxos::{Ballot, Leadership};
 use crate::recovery::Recovery;
 use crate::types::header::{Content, Guard};
 use bytes::Bytes;
-use parking_lot::Mutex;
-use skink_engine::command::{CommandError, Plan, Reply, ScriptId};
+use skink_engine::command::{Plan, ReadTime, ScriptId};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::position::Instance;
 use std::collections::VecDeque;
@@ -118,8 +118,9 @@ struct Running {
     handle: RoundHandle,
     submissions: Vec<Submission>,
     guard: Guard,
-    /// The instance of the first round whose changes its draft has.
+    /// The instance of the first round whose changes its draft has, and the guard of the last earlier one.
     first_drafted: Instance,
+    last_drafted: Option<Guard>,
     /// The time for the header. Unlike the draft's, it may be behind the log's.
     time: Timestamp,
     /// When it began, on the monotonic clock and in ticks.
@@ -141,32 +142,6 @@ enum State {
     Running(Running),
 }
 
-/// A round whose batch is not executed yet.
-struct Proposed {
-    guard: Guard,
-    submissions: Vec<Submission>,
-    /// The first calls of those submissions.
-    calls: Vec<Completed>,
-    /// The bytes that their replies and writes take.
-    memory: usize,
-    /// The kills that have ended it. They wait for its guard, because the call runs again if that fails.
-    kills: Vec<Kill>,
-    outcome: Arc<Mutex<Option<BatchOutcome>>>,
-    /// When it was proposed, on the monotonic clock.
-    at: Duration,
-}
-
-impl Proposed {
-    /// Returns the callback that stores the outcome of the round's batch. Until then it holds the batch's disk space.
-    fn batch_reply(&self, reservation: Option<Reservation>) -> BatchReply {
-        let slot = Arc::clone(&self.outcome);
-        Box::new(move |outcome| {
-            drop(reservation);
-            *slot.lock() = Some(outcome);
-        })
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Rounds {
     /// Oldest first.
@@ -175,6 +150,8 @@ pub(super) struct Rounds {
     state: State,
     /// Oldest first.
     proposed: VecDeque<Proposed>,
+    /// The reads that confirm read-only rounds, until the node takes them.
+    pub(super) confirmations: Vec<ReadBatch>,
     /// The changes of the last rounds, while no draft has them.
     passed_on: Option<PassedOn>,
     /// Whether the next call has needed a key of a batch in flight. Its round then waits for all of them.
@@ -240,13 +217,17 @@ impl Rounds {
         matches!(self.state, State::Holding { .. } | State::Running(_))
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.state, State::Running(_))
+    }
+
     /// Returns whether the running or last round has run for long enough to make this replica busy.
     fn is_round_long(&self) -> bool {
         self.busy_until > 0
     }
 
     pub(super) fn has_work(&self, core: &Core) -> bool {
-        self.proposed.front().is_some_and(|proposed| proposed.outcome.lock().is_some())
+        verdict_on_first(&self.proposed, core).is_some()
             || match &self.state {
                 State::Holding { .. } => self.base_of_next_round(core).is_some(),
                 State::Running(running) => running.handle.is_finished(),
@@ -279,12 +260,7 @@ impl Rounds {
     /// Answers the rounds whose batches are executed, and ends the hold or the running round if that is due. A round is
     /// proposed if it is finished, overdue or interrupted as a runaway, and dropped if it has lost its instance.
     pub(super) fn advance(&mut self, core: &mut Core, recovery: &Recovery, links: &mut Links) {
-        while let Some(outcome) = self.proposed.front().and_then(|proposed| proposed.outcome.lock().take())
-            && let Some(proposed) = self.proposed.pop_front()
-        {
-            self.commit_time = core.cx.elapsed().saturating_sub(proposed.at);
-            self.settle(&mut core.cx, links, proposed, outcome);
-        }
+        self.settle_all(core, links);
         if let State::Running(running) = &self.state
             && has_waiting_proposals(&core.ordering)
         {
@@ -328,10 +304,24 @@ impl Rounds {
             }
             state => state,
         };
+        // A standalone server may answer a read-only round at once.
+        self.settle_all(core, links);
         if !matches!(self.state, State::Running(_)) {
             self.runaways.dismiss_kills(&mut core.cx, links);
         }
         self.prune_queue(core, recovery, links);
+    }
+
+    /// Settles the rounds that have a verdict, in their order.
+    fn settle_all(&mut self, core: &mut Core, links: &mut Links) {
+        let mut again = Vec::new();
+        while let Some(verdict) = verdict_on_first(&self.proposed, core)
+            && let Some(proposed) = self.proposed.pop_front()
+        {
+            self.commit_time = core.cx.elapsed().saturating_sub(proposed.at);
+            again.extend(self.settle(&mut core.cx, links, proposed, verdict));
+        }
+        self.put_back(again);
     }
 
     /// Answers the waiting submissions that cannot run here.
@@ -394,7 +384,11 @@ impl Rounds {
         // its instance must also be ordered before any other of its proxy (O3).
         UnexecutedBatches::of(core).filter(|unexecuted| {
             let last_batch = core.ordering.batches.last_of(core.ordering.global_proxy(ROUND_PROXY));
-            self.proposed.back().is_none_or(|last| unexecuted.has_round(last.guard))
+            self.proposed.iter().rfind(|it| it.has_batch).is_none_or(|last| unexecuted.has_round(last.guard))
+                && self
+                    .proposed
+                    .back()
+                    .is_none_or(|last| last.guard.leadership == core.ordering.next_guard().leadership)
                 && last_batch.is_none_or(|id| unexecuted.has_batch(id))
         })
     }
@@ -427,16 +421,20 @@ impl Rounds {
     fn run(&mut self, core: &mut Core, unexecuted: UnexecutedBatches, submissions: Vec<Submission>) -> State {
         let cx = &core.cx;
         let (guard, time) = (core.ordering.next_guard(), cx.timestamp());
-        let now_ms = time.ms().max(core.execution.progress().time_ms).max(unexecuted.latest_time_ms());
+        let settled_ms = core.execution.progress().time_ms.max(unexecuted.latest_time_ms());
+        let read_time = ReadTime { now_ms: time.ms().max(settled_ms), settled_ms };
+        let last_drafted = self.passed_on.as_ref().map(|it| it.last);
         let (in_flight, first_drafted) = unexecuted.into_in_flight(self.passed_on.take());
+        let last_drafted = last_drafted.filter(|_| first_drafted < guard.instance);
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let calls = submissions.iter().flat_map(|submission| &submission.calls).cloned().collect();
-        let (round, handle) = Round::new(&cx.engine, (guard.instance, now_ms), in_flight, max_len, calls);
+        let (round, handle) = Round::new(&cx.engine, (guard.instance, read_time), in_flight, max_len, calls);
         if !has_waiting_proposals(&core.ordering) {
             let max_extension = MAX_EXTENSION.min(cx.options.script_timeout / EXTENSION_PART);
             handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
         }
-        let running = Running { handle, submissions, guard, first_drafted, time, began: cx.elapsed(), since: cx.now };
+        let (began, since) = (cx.elapsed(), cx.now);
+        let running = Running { handle, submissions, guard, first_drafted, last_drafted, time, began, since };
         (self.busy_until, self.has_conflict) = (0, false);
         core.cx.emit(Output::RunRound(Box::new(round)));
         State::Running(running)
@@ -447,7 +445,7 @@ impl Rounds {
         let gate = recovery.proposal_gate(core);
         let Core { cx, ordering, .. } = core;
         let since = running.charged_since(cx);
-        let Running { handle, mut submissions, guard, first_drafted, time, .. } = running;
+        let Running { handle, mut submissions, guard, first_drafted, last_drafted, time, .. } = running;
         let mut results = handle.end();
         let kills = self.review_calls(cx, &mut results, &submissions, since, is_overdue);
 
@@ -473,12 +471,30 @@ impl Rounds {
         let memory = replies_len(&results.calls)
             + results.transactions.iter().map(Plan::memory).sum::<usize>()
             + results.drafted.as_ref().map_or(0, |(drafted, _)| drafted.memory());
+        self.note_completions(&submissions, &results.calls);
+        // A call that was interrupted has not told what it has seen.
+        let has_batch = results.needs_log
+            || !results.transactions.is_empty()
+            || results.stage != Stage::Finished
+            || self.is_round_long();
+        let (calls, verdict, at, since) = (results.calls, Arc::default(), cx.elapsed(), cx.request_clock.now());
+        let proposed = Proposed { guard, has_batch, submissions, calls, memory, kills, verdict, at, since };
+        if !has_batch {
+            self.confirmations.extend(proposed.confirmation(core));
+            self.proposed.push_back(proposed);
+            // The draft has only the changes of earlier rounds, and perhaps trees that the store should have back.
+            match (results.drafted, last_drafted.filter(|last| last.instance > core.executed())) {
+                (Some((_, changes)), Some(last)) => {
+                    self.passed_on = Some(PassedOn { changes, first: first_drafted, last })
+                }
+                (Some((_, changes)), None) => changes.release(&core.cx.engine),
+                (None, _) => {}
+            }
+            return next;
+        }
         let mut batch = round_batch(ordering, results.transactions, results.encoded);
         batch.content.set_guard(guard);
         batch.content.set_max_written(results.reservation.as_ref().map_or(0, Reservation::max_written));
-        self.note_completions(&submissions, &results.calls);
-        let calls = results.calls;
-        let proposed = Proposed { guard, submissions, calls, memory, kills, outcome: Arc::default(), at: cx.elapsed() };
         let reply = proposed.batch_reply(results.reservation);
         self.proposed.push_back(proposed);
         let id = ordering.submit_at(cx, gate, ROUND_PROXY, batch, time, Some(reply));
@@ -531,24 +547,20 @@ impl Rounds {
         self.runaways.review(cx, &mut results.calls, last_user, since, interruption)
     }
 
-    /// Answers the calls of a round, or queues them again if its guard has failed.
-    fn settle(&mut self, cx: &mut Context, links: &mut Links, proposed: Proposed, outcome: BatchOutcome) {
-        let has_applied = |reply: &Reply| !reply.is_failure() || *reply == Reply::Failed(CommandError::ReplyLost);
-        let is_aborted = outcome.as_deref() == Ok(&[Reply::Aborted]);
-        let error = match outcome {
-            Ok(replies) if is_aborted || replies.iter().all(has_applied) => None,
-            Ok(_) => Some(WriteError::Uncertain("L2: a script round applied only in part, which is a bug".into())),
-            Err(error) => Some(error),
-        };
-        if is_aborted || error.is_some() {
+    /// Answers the calls of a round, or returns its submissions if they must run again.
+    fn settle(&mut self, cx: &mut Context, links: &mut Links, proposed: Proposed, verdict: Verdict) -> Vec<Submission> {
+        let is_aborted = matches!(verdict, Verdict::Aborted);
+        if !matches!(verdict, Verdict::Confirmed) {
             (self.passed_on, self.completions) = (None, Completions::default());
-        } else if let Some(passed_on) = self.passed_on.take_if(|it| it.last == proposed.guard) {
+        } else if let Some(passed_on) = self.passed_on.take_if(|it| proposed.has_batch && it.last == proposed.guard) {
             passed_on.changes.release(&cx.engine);
         }
         proposed.kills.into_iter().for_each(|kill| kill.settle(cx, links, is_aborted));
-        if is_aborted {
-            return self.put_back(proposed.submissions);
-        }
+        let error = match verdict {
+            Verdict::Confirmed => None,
+            Verdict::Aborted => return proposed.submissions,
+            Verdict::Failed(error) => Some(error),
+        };
         let mut outcomes = proposed.calls.into_iter().map(|call| match &error {
             None => call.reply.map_err(WriteError::from),
             Some(error) if call.has_writes => Err(error.clone()),
@@ -558,12 +570,16 @@ impl Rounds {
             let outcomes = outcomes.by_ref().take(submission.calls.len()).collect();
             submission.answer(cx, links, outcomes);
         }
+        Vec::new()
     }
 
     /// Returns all submissions that have had no effect to their origins.
     pub(super) fn decline_all(&mut self, cx: &mut Context, links: &mut Links) {
         if let State::Running(running) = std::mem::take(&mut self.state) {
             self.put_back(running.submissions);
+        }
+        while let Some(read_only) = self.proposed.pop_back_if(|round| !round.has_batch) {
+            self.put_back(read_only.submissions);
         }
         while let Some(submission) = self.pop() {
             submission.decline(cx, links);
@@ -636,8 +652,8 @@ fn replies_len(calls: &[Completed]) -> usize {
     calls.iter().flat_map(|call| &call.reply).map(Bytes::len).sum()
 }
 
-/// Builds the batch of a round's transactions, which the script thread has already `encoded` if they are large. Even a
-/// round without any needs one, because only the log can confirm that its state was current, and fix its time (L3).
+/// Builds the batch of a round's transactions, which the script thread has already `encoded` if they are large. A
+/// round without any needs one to fix its time, if it has seen an expiry (L3).
 fn round_batch(ordering: &mut Ordering, transactions: Vec<Plan>, encoded: Option<(Content, Bytes)>) -> LocalBatch {
     match encoded {
         Some((content, payload)) => {

@@ -1,8 +1,8 @@
 //! The scrubber, which finds corruption before a command does. A finding raises an alarm, and a member of a cluster
 //! repairs the segment.
 
-use super::Worker;
-use crate::runtime::Job;
+use super::{STEP, Worker};
+use crate::runtime::{Job, lull};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use std::time::{Duration, Instant};
@@ -22,18 +22,25 @@ impl Worker {
         }
     }
 
-    /// Verifies the next segment if one is due, so that corruption is found while other copies exist to repair it from.
+    /// Verifies the segments that are due, so that corruption is found while other copies exist to repair it from.
     pub(super) fn scrub(&mut self) -> Result<(), Fault> {
-        let rate = self.shared.options.scrub_bytes_per_second;
-        if rate == 0 || Instant::now() < self.scrub_due {
-            return Ok(());
+        let (rate, now) = (self.shared.options.scrub_bytes_per_second, Instant::now());
+        // In a lull, it makes up for the steps that the thread has slept through.
+        let slept = if self.shared.lull.is_on() { lull::STEP } else { Duration::ZERO };
+        self.scrub_due = self.scrub_due.max(now.checked_sub(slept).unwrap_or(now));
+        while rate > 0 && self.scrub_due <= now {
+            self.scrub_next(rate)?;
         }
+        Ok(())
+    }
+
+    fn scrub_next(&mut self, rate: u64) -> Result<(), Fault> {
         self.scrub_archive();
         let engine = &self.shared.engine;
         let segment = self.scrub_segment % engine.store().segment_count();
         self.scrub_segment = segment + 1;
-        let bytes = engine.store().segment_cuts()[segment].length;
-        self.scrub_due = Instant::now() + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        let bytes = engine.store().segment_len(segment);
+        self.scrub_due += Duration::from_secs_f64(bytes as f64 / rate as f64).max(STEP);
         // Once in each pass, read the manifest that a restart would need.
         let manifest = if segment == 0 { engine.checkpoints().newest_checkpoint().map(drop) } else { Ok(()) };
         if let Err(fault @ Fault::Corrupt { .. }) = manifest {

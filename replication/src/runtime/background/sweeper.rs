@@ -66,6 +66,16 @@ fn run(shared: &Shared, stop: &Receiver<()>) {
             }
         }
         pause = PAUSE.max(PAUSE_FACTOR * begun.elapsed());
+        sleep_through_lull(shared);
+    }
+}
+
+/// Sleeps for as long as no write comes and no key is about to expire.
+fn sleep_through_lull(shared: &Shared) {
+    if shared.lull.is_on() {
+        let due_ms = shared.engine.maintenance().next_expiry_ms();
+        let left = || Duration::from_millis(due_ms.saturating_sub(shared.engine.environment().clock.now_ms()));
+        while left() > PAUSE && shared.lull.sleep(left().saturating_sub(PAUSE)) {}
     }
 }
 

@@ -4,12 +4,15 @@
 //! A call with writes is found in the log by its tag, whatever its guard says. Any other is checked at the revision of
 //! its draft. Either position must follow everything that was decided when the call was submitted, and the calls that
 //! its client has sent before it.
+//!
+//! A round that only reads has no batch, so the log may go on at an earlier time than the round's. Its calls are
+//! checked at their own time, and must not have seen an expiry that the next batch does not.
 
 use crate::disk_log::Slot;
 use crate::oracle::Oracle;
 use crate::reference::Reference;
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, Context, Reply, StringCommand};
+use skink_engine::command::{Action, Command, Context, KeyspaceCommand, Reply, StringCommand};
 use skink_engine::position::{Instance, Revision};
 use skink_replication::paxos::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,9 +92,9 @@ impl Calls {
         for (instance, step) in headers.zip(reference.steps()) {
             context.now_ms = step.time_ms;
             for write in step.writes.iter().map(Some).chain([None]) {
-                let is_due = |at: Revision| at.instance() == instance && write.is_none_or(|write| at <= write.1);
-                while let Some((number, run)) = reads.pop_if(|(_, run)| is_due(run.revision)) {
-                    self.place(number, state.clone(), Context { revision: run.revision, ..context }, &mut placed)?;
+                let is_due = |at: Revision| at.instance() <= instance && write.is_none_or(|write| at <= write.1);
+                while let Some((number, _)) = reads.pop_if(|(_, run)| is_due(run.revision)) {
+                    self.place_read(number, &state, context, &mut placed)?;
                 }
                 let Some((command, revision)) = write else { continue };
                 context.revision = *revision;
@@ -107,11 +110,38 @@ impl Calls {
                 state.scripts = expected.scripts;
             }
         }
+        while let Some((number, _)) = reads.pop_if(|(_, run)| run.revision.instance() <= reference.last().next()) {
+            self.place_read(number, &state, context, &mut placed)?;
+        }
         self.calls.iter().enumerate().try_for_each(|(number, call)| match (call.fate, placed.get(&number)) {
             (Fate::Open, _) | (Fate::Refused | Fate::Returned, None) => Ok(()),
             (Fate::Acknowledged(told), Some(run)) if told == *run => Ok(()),
             (fate, run) => Err(format!("SCRIPTS: call {number} is {fate:?}, but the log has its run {run:?}")),
         })
+    }
+
+    /// Like `place`, for a run without writes. `next` has the time at which the log goes on.
+    fn place_read<O: Oracle>(
+        &self,
+        number: usize,
+        state: &State<O>,
+        next: Context,
+        placed: &mut BTreeMap<usize, usize>,
+    ) -> Result<(), String> {
+        let Run { revision, now_ms, seen, .. } = &self.runs[number];
+        let (own, mut probes) = (Context { revision: *revision, now_ms: *now_ms, ..next }, Vec::new());
+        for observation in seen.iter().filter(|_| next.now_ms < own.now_ms) {
+            let Observation::Reply(command, _) = observation else { continue };
+            command.footprint(&mut |key, _| {
+                let exists = KeyspaceCommand::Exists { keys: vec![Bytes::copy_from_slice(key.name)] };
+                probes.extend(key.space.is_database().then(|| Command::new(key.space, exists)));
+            });
+        }
+        let mut model = state.model.clone();
+        if let Some(probe) = probes.iter().find(|probe| model.execute(probe, next) != model.execute(probe, own)) {
+            return Err(format!("SCRIPTS: run {number} has seen an expiry before the log has: {probe:?}"));
+        }
+        self.place(number, state.clone(), own, placed).map(drop)
     }
 
     /// Repeats a run on the model, records it as that of its call, and returns the resulting state.

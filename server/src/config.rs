@@ -18,8 +18,10 @@ use skink_engine::engine::EngineOptions;
 use skink_replication::runtime::ReplicaOptions;
 use skink_replication::types::address::Endpoint;
 use std::net::SocketAddr;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 use tracing::level_filters::LevelFilter;
 
@@ -205,18 +207,21 @@ impl ServerConfig {
     /// Returns the default number of execution threads, including the ordering thread: the cores not used by IO
     /// threads, or 0 if fewer than two remain.
     pub fn default_workers(&self) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let cores = *CORES;
         workers_for(cores, self.effective_io_threads())
     }
 
     /// Returns the number of IO threads. The default is half of the cores, leaving the rest for ordering and execution.
     pub fn effective_io_threads(&self) -> usize {
         match self.io_threads {
-            0 => std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 16)),
+            0 => (*CORES / 2).clamp(1, 16),
             threads => threads.min(64),
         }
     }
 }
+
+/// The cores that the process may use at its start.
+static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
 fn workers_for(cores: usize, io_threads: usize) -> usize {
     match cores.saturating_sub(io_threads) {

@@ -236,6 +236,9 @@ impl Connection {
             }
             self.end_step(reply_start);
             started += 1;
+            if self.pipeline.take_has_read() {
+                self.input.prefetch(self.context.server.replica.engine().store(), self.database().unwrap_or_default());
+            }
         }
         self.pipeline.output_mut().update_charge();
         if started > 0 {

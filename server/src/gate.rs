@@ -82,7 +82,7 @@ pub(crate) fn check_command(
     resources::count_receivers(server, plan, shape)
 }
 
-/// Checks that a script call may go to the leader. Even one that only reads takes space in the WAL.
+/// Checks that a script call may go to the leader. Even one that only reads may need space in the WAL.
 pub(crate) fn check_call(server: &ServerContext, client: &Client) -> Result<(), Rejection> {
     check_quorum(server, client, false)?;
     server.replica.admit(WriteKind::LogOnly).map_err(Rejection::NotAdmitted)

@@ -131,9 +131,14 @@ impl Mailbox {
         self.account.taken.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the next reply has arrived.
+    pub fn has_next(&self) -> bool {
+        self.replies.borrow().front().is_some_and(Option::is_some)
+    }
+
     /// Returns `Ready` once the next reply has arrived.
     pub fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.replies.borrow().front().is_some_and(Option::is_some) {
+        if self.has_next() {
             return Poll::Ready(());
         }
         self.listen(context);
@@ -335,6 +340,11 @@ impl Proxy {
         let mut active_connections = self.active_connections.get();
         active_connections.record(connection, waits_for_write);
         self.active_connections.set(active_connections);
+    }
+
+    /// Returns whether a single connection has sent all the recent requests.
+    pub fn has_one_client(&self) -> bool {
+        self.active_connections.get().is_one()
     }
 
     /// Admits a write on the credit of the next batch, if it is small and fits. It must then be submitted.

@@ -140,8 +140,12 @@ impl Counters {
     }
 
     fn since(&self, base: &Totals) -> Totals {
-        let commands = table::with_subcommands().map(|spec| {
-            let (index, base) = (spec.index(), base.commands.get(spec.name).copied().unwrap_or_default());
+        // Most commands have never been sent.
+        let is_used = |(index, _): &(usize, _)| {
+            self.sum(|it| &it.commands[*index].calls) + self.sum(|it| &it.commands[*index].rejected) > 0
+        };
+        let commands = table::with_subcommands().enumerate().filter(is_used).map(|(index, spec)| {
+            let base = base.commands.get(spec.name).copied().unwrap_or_default();
             let totals = CommandTotals {
                 calls: self.sum(|it| &it.commands[index].calls) - base.calls,
                 us: self.sum(|it| &it.commands[index].us) - base.us,

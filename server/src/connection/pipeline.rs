@@ -100,8 +100,7 @@ pub(super) struct RunningSearch {
 /// Returns the approximate bytes of a command's request and reply, which count toward the limits of the queue.
 #[inline]
 pub(super) fn logged_bytes(plan: &Plan, cost: &Cost) -> usize {
-    // Later requests wait for a large collection to be renamed, because its new key does not show its size before.
-    plan.size() + cost.weight() as usize + cost.reply_bytes + cost.moved_bytes.min(MAX_CONNECTION_BYTES)
+    plan.size() + cost.weight() as usize + cost.reply_bytes
 }
 
 /// The requests of a connection, from their start until their replies are sent.
@@ -119,6 +118,8 @@ pub(crate) struct Pipeline {
     balance: Balance,
     /// The work of local reads since the connection last yielded because of it.
     work: u64,
+    /// Whether a request has been answered by a read at once, until the connection asks.
+    has_read: bool,
     /// While an operation runs, no request starts and no queued request is answered.
     operation: Option<Operation>,
     /// The effect of the latest operation.
@@ -150,6 +151,7 @@ impl Pipeline {
             queued_bytes: 0,
             balance: Balance::default(),
             work: 0,
+            has_read: false,
             operation: None,
             effect: Effect::None,
             search: None,
@@ -281,6 +283,11 @@ impl Pipeline {
     /// Returns the number of unanswered script calls.
     pub(super) fn script_calls(&self) -> usize {
         self.script_calls
+    }
+
+    /// Returns whether no other connection of this thread has been active lately.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.context.proxy.has_one_client()
     }
 
     /// Returns the bytes that wait with script calls, which the proxy does not account for.
@@ -498,6 +505,7 @@ impl Pipeline {
         // `turns` tracks the workers' time slices. `is_whole` holds if none has overlapped the read, or if the value
         // was written before those that have.
         let (start, before) = (self.output.len(), self.context.server.replica.time_slices().map(|turns| turns.look()));
+        self.has_read = true;
         let outcome = self.read_local(plan, shape, freshness);
         let LocalRead::Answered(newest) = outcome else {
             self.repeat_read(outcome, plan.clone(), shape.clone(), freshness);
@@ -509,6 +517,12 @@ impl Pipeline {
             self.output.truncate(start);
         }
         is_consistent
+    }
+
+    /// Returns whether [`Pipeline::try_read`] was called since the last call of this.
+    #[inline]
+    pub(super) fn take_has_read(&mut self) -> bool {
+        std::mem::take(&mut self.has_read)
     }
 
     /// Evaluates a read on the local state. It writes a reply only if it returns `Answered`.
@@ -552,14 +566,15 @@ impl Pipeline {
     }
 
     /// Repeats the oldest unanswered read, which has had this outcome. It goes through the log, for example to decide
-    /// whether an in-flight write still sees a key that has just expired. If its reply is long, it runs on a pinned cut
-    /// instead. Later reads must not see an older state, so they are reissued afterwards.
+    /// whether an in-flight write still sees a key that has just expired. If it is a scan or its reply is long, it runs on
+    /// a pinned cut instead. Later reads must not see an older state, so they are reissued afterwards.
     #[cold]
     fn repeat_read(&mut self, outcome: LocalRead, plan: Plan, shape: Shape, freshness: Freshness) {
         self.mailbox.invalidate_reads();
         let is_stale = freshness == Freshness::Stale;
-        let is_long =
-            outcome == LocalRead::TooLong || self.context.proxy.estimate(&plan).0.reply_bytes >= MAX_REPLY_LEN;
+        let is_long = outcome == LocalRead::TooLong
+            || plan.footprint() == Footprint::Everything
+            || self.context.proxy.estimate(&plan).0.reply_bytes >= MAX_REPLY_LEN;
         let stopwatch = self.calls.oldest_stopwatch();
         self.operation = Some(match is_long {
             true => operation::read_pinned(&self.context, plan, shape, is_stale, stopwatch),
@@ -573,12 +588,25 @@ impl Pipeline {
     pub(super) fn collect_replies(&mut self) {
         let end = self.output.len() + MAX_OUTPUT;
         self.calls.forget_time();
+        if let (Some(Entry::Read { .. }), Some(Entry::Read { .. })) = (self.queue.front(), self.queue.get(1)) {
+            self.prefetch_reads();
+        }
         while self.output.len() < end && !self.is_slice_over() && self.can_answer() && self.answer_oldest() {}
         self.output.update_charge();
         if self.can_answer() {
             self.context.proxy.schedule_reads(&self.mailbox);
         } else {
             self.mailbox.release_views();
+        }
+    }
+
+    /// Prefetches the records of the first reads in the queue, if these are about to execute.
+    fn prefetch_reads(&self) {
+        let store = self.context.server.replica.engine().store();
+        if self.mailbox.has_next() && store.exceeds_cpu_caches() {
+            store.prefetch(
+                self.queue.iter().map_while(|it| if let Entry::Read { plan, .. } = it { Some(plan) } else { None }),
+            );
         }
     }
 

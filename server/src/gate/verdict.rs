@@ -53,6 +53,8 @@ pub(crate) enum Wait {
     OrderedTime,
     /// The disk space or the memory that writes in flight hold, or that a compaction is about to free.
     Admission(Demand, Basis),
+    /// The records of a read that are only on the disk. Other clients' reads go on meanwhile.
+    ColdRecords,
     /// A permit of the throttle.
     Throttle(Load),
 }

@@ -2,11 +2,19 @@
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
+use std::io::Read;
 use std::path::Path;
 use std::sync::LazyLock;
 
 /// The unit of times in `/proc`, which is part of Linux's ABI. Asking `rustix` for it crashes under Valgrind.
 const TICKS_PER_SECOND: f64 = 100.0;
+
+fn read(path: &str) -> String {
+    // These files state no length, and each read of a part would be a system call.
+    let mut text = String::with_capacity(4 << 10);
+    _ = fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
+    text
+}
 
 /// CPU time of all threads.
 pub(super) struct CpuTime {
@@ -15,7 +23,7 @@ pub(super) struct CpuTime {
 }
 
 pub(super) fn cpu_time() -> CpuTime {
-    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let stat = read("/proc/self/stat");
     // Field 2 is the program's name in parentheses, which may contain spaces. See proc_pid_stat(5).
     let (_, from_third) = stat.rsplit_once(") ").unwrap_or_default();
     let seconds = |field: usize| {
@@ -27,14 +35,12 @@ pub(super) fn cpu_time() -> CpuTime {
 
 /// Returns resident memory in bytes: first without, then with the reclaimable pages of mapped files.
 pub(super) fn resident_memory() -> (u64, u64) {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status = read("/proc/self/status");
     (bytes_in(&status, "RssAnon:"), bytes_in(&status, "VmRSS:"))
 }
 
-/// Returns the machine's memory in bytes.
-pub(super) fn system_memory() -> u64 {
-    bytes_in(&fs::read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:")
-}
+/// The machine's memory in bytes.
+pub(super) static SYSTEM_MEMORY: LazyLock<u64> = LazyLock::new(|| bytes_in(&read("/proc/meminfo"), "MemTotal:"));
 
 /// Returns the free and the total bytes of the file system that has `path`, if they can be read.
 pub(super) fn disk_space(path: &Path) -> Option<(u64, u64)> {
@@ -48,11 +54,11 @@ fn bytes_in(text: &str, name: &str) -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Returns the kernel's name and release, and the architecture.
-pub(super) fn operating_system() -> String {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+/// The kernel's name and release, and the architecture.
+pub(super) static OPERATING_SYSTEM: LazyLock<String> = LazyLock::new(|| {
+    let release = read("/proc/sys/kernel/osrelease");
     format!("Linux {} {}", release.trim(), std::env::consts::ARCH)
-}
+});
 
 /// 40 random hexadecimal digits that identify this process.
 pub(super) static RUN_ID: LazyLock<String> =

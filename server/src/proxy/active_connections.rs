@@ -30,6 +30,10 @@ impl ActiveConnections {
         }
     }
 
+    pub(super) fn is_one(self) -> bool {
+        self.streaks[0] >= STREAK
+    }
+
     /// Returns how many commands the IO thread may execute inline without delaying other connections.
     pub(super) fn inline_limit(&self) -> usize {
         match self.streaks {

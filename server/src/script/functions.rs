@@ -1,7 +1,7 @@
 //! Function libraries on the leader's script thread: the subcommands of `FUNCTION`, and the lookup for `FCALL`.
 //!
-//! The replicated state has each library's source, and an index of what it has registered. A call runs the library's
-//! top level again and then the function, so that no Lua state outlives a call (L5).
+//! The replicated state has each library's source, and an index of what it has registered. The VM keeps a library
+//! loaded until that index changes. Its variables are not replicated (L5).
 
 use super::host::Execution;
 use super::lua::{Abort, MAX_SOURCE_LEN, Script, Vm, check_source_len, library_id, library_name};
@@ -61,6 +61,7 @@ impl Functions<'_, '_> {
         let index = self.execution.on_draft(Draft::library_index)?;
         if index != self.catalog.index {
             *self.catalog = Catalog::of(index);
+            self.vm.unload_libraries();
         }
         Ok(())
     }
@@ -130,6 +131,8 @@ impl Functions<'_, '_> {
         let mut libraries = if policy == RestorePolicy::Flush { Vec::new() } else { self.catalog.libraries.clone() };
         let mut positions: HashMap<_, _> = libraries.iter().map(|library| library.name.clone()).zip(0..).collect();
         let mut added = BTreeMap::new();
+        // As in Redis, loading the same source again resets its variables.
+        self.vm.unload_libraries();
         for source in sources {
             let name = match library_name(&source).and_then(|name| check_source_len(&source).map(|()| name)) {
                 Ok(name) => name,

@@ -1,7 +1,8 @@
 //! The sandboxed Luau VM that runs scripts. It reaches the database only through a [`Host`].
 //!
 //! All scripts share one VM. Everything that a script can reach is read-only or is replaced before the next script, so
-//! no state passes between them. The *prelude*, `lua/prelude.lua`, runs once in each VM and lists what they can reach.
+//! no state passes between them. Only a function library keeps its own variables. The *prelude*, `lua/prelude.lua`, runs
+//! once in each VM and lists what they can reach.
 //!
 //! Values cross into and out of the VM on two paths. The safe path uses mlua, and handles every case. The direct path
 //! is a shortcut for the common ones.
@@ -33,6 +34,7 @@ use bytes::Bytes;
 use compiler::Cache;
 use environment::Environment;
 use from_lua::ReplyEncoder;
+use function::Loaded;
 use limits::{MAX_MEMORY, ScriptLimits, check_limits, out_of_memory};
 use mlua::{Lua, LuaOptions, StdLib, Value};
 use run::Run;
@@ -78,6 +80,7 @@ pub trait Host {
 /// A VM and its compiled scripts. It stays on the thread that created it, which needs a stack of [`STACK_SIZE`].
 pub struct Vm {
     cache: Cache,
+    loaded: Loaded,
     environment: Environment,
     encoder: ReplyEncoder,
     limits: Rc<ScriptLimits>,
@@ -107,7 +110,15 @@ impl Vm {
         }
         let environment = Environment::install(&lua, has_direct_path)?;
         let encoder = ReplyEncoder::new(&lua)?;
-        Ok(Vm { cache: Cache::default(), environment, encoder, limits, has_direct_path, lua })
+        Ok(Vm {
+            cache: Cache::default(),
+            loaded: Loaded::default(),
+            environment,
+            encoder,
+            limits,
+            has_direct_path,
+            lua,
+        })
     }
 
     /// Returns the bytes of the heap.
@@ -174,6 +185,13 @@ impl Vm {
             result.and(self.environment.leave(&self.lua))
         });
         run.resume_panic();
+        // A call that has had no effect must not leave half of its changes in the library's variables.
+        if script.callee.is_some() && result.is_err() {
+            self.loaded.remove(&script.sha);
+        }
+        if self.limits.keeps_too_much() && self.loaded.clear() {
+            self.limits.collect(&self.lua);
+        }
         result
     }
 

@@ -206,8 +206,15 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
+    #[inline(always)]
     fn len_header(&mut self, sigil: u8, len: usize) {
-        self.header(sigil, i64::try_from(len).unwrap_or(i64::MAX));
+        // Most lengths are short, and a copy of a fixed size is no call.
+        let digit = |power: usize| b'0' + (len / power % 10) as u8;
+        match len {
+            ..10 => self.out.extend_from_slice(&[sigil, digit(1), b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[sigil, digit(10), digit(1), b'\r', b'\n']),
+            _ => self.header(sigil, i64::try_from(len).unwrap_or(i64::MAX)),
+        }
     }
 
     fn header(&mut self, sigil: u8, number: i64) {

@@ -70,7 +70,7 @@ enum Route {
     LoggedRead { bytes: usize },
     /// A read of keys that were absent when they were watched. If one exists now, the next `EXEC` must abort.
     GuardedRead(AbsenceGuard),
-    /// A read of very many keys, or of keys that it does not name, on a pinned cut.
+    /// A read of very many keys, or a long one of keys that it does not name, on a pinned cut.
     PinnedRead { is_stale: bool },
     /// A count of a database's keys, between two batches.
     Count { is_stale: bool },
@@ -114,6 +114,7 @@ impl Router<'_> {
     // Inlined, so that no request builds a `Route` in memory.
     #[inline(always)]
     fn route(&mut self, plan: &mut Plan, shape: &mut Shape, turn: Turn) -> Result<Route, Stop> {
+        let is_first_try = matches!(turn, Turn::Pending);
         let permit = match turn {
             Turn::Taken(permit) => permit,
             Turn::Pending => {
@@ -154,6 +155,10 @@ impl Router<'_> {
         let work = gate::check_start(&context.server, client, self.may_read_stale(), plan, shape)?;
         self.pipeline.add_work(work);
         if plan.is_read_only() {
+            // Behind other requests, a cold read only starts the disk.
+            if is_first_try && context.server.replica.engine().store().is_cold(plan) && self.pipeline.is_drained() {
+                return Err(Wait::ColdRecords.into());
+            }
             return Ok(self.route_read(plan, shape)?);
         }
         let mut sender = Sender {
@@ -178,7 +183,9 @@ impl Router<'_> {
         let (command, has_many_keys) = (plan.command(), plan.check_key_count().is_err());
         // A read of too many keys for one command becomes a call, which allows more work than a pinned read. `MGET`
         // without a `WATCH` is pinned instead, because that allows a longer reply.
-        let needs_pin = plan.footprint() == Footprint::Everything
+        // A call of `SCAN` is short, unless it waits for the disk.
+        let is_short_scan = command.is_scan() && !self.context.server.replica.engine().store().may_exceed_memory();
+        let needs_pin = plan.footprint() == Footprint::Everything && !is_short_scan
             || has_many_keys
                 && matches!(command.action, Action::String(StringCommand::ReadMany { .. }))
                 && self.watches.is_empty();
@@ -204,6 +211,10 @@ impl Router<'_> {
     #[inline(always)]
     fn route_read_of_keys(&self, plan: &Plan, is_stale: bool) -> Result<Route, Wait> {
         if self.pipeline.has_logged_commands() {
+            // In the log, a scan would conflict with every write.
+            if plan.footprint() == Footprint::Everything {
+                return Err(Wait::EarlierRequests);
+            }
             // Replies are limited in the log, and the read cannot be repeated once later writes have followed it.
             let (cost, _) = self.context.proxy.estimate(plan);
             return match cost.may_have_long_reply() {

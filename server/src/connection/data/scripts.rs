@@ -100,7 +100,7 @@ impl ScriptCalls {
     ) -> Poll<Outcomes> {
         let error = loop {
             if pipeline.output().has_capacity()
-                && let Err(error) = self.send(cx, server, auth)
+                && let Err(error) = self.send(cx, server, auth, pipeline.is_alone())
             {
                 break error;
             }
@@ -115,7 +115,13 @@ impl ScriptCalls {
     }
 
     /// Sends submissions until one must wait. An error applies to all calls, none of which is then in flight.
-    fn send(&mut self, cx: &mut Context<'_>, server: &Arc<ServerContext>, auth: &Auth) -> Result<(), WriteError> {
+    fn send(
+        &mut self,
+        cx: &mut Context<'_>,
+        server: &Arc<ServerContext>,
+        auth: &Auth,
+        is_alone: bool,
+    ) -> Result<(), WriteError> {
         while self.unanswered.can_send() {
             // Any script may publish.
             if self.routed.is_none() && server.broker.is_busy() {
@@ -129,7 +135,7 @@ impl ScriptCalls {
             match server.replica.keeps_clients_waiting() {
                 Some(_) if self.unanswered.has_any_in_flight() => break,
                 Some(duration) => return Err(StallErrors::of(duration).refused.into()),
-                None => self.unanswered.send(server, Submitter::of(auth)),
+                None => self.unanswered.send(server, Submitter::of(auth), is_alone),
             }
         }
         Ok(())

@@ -46,7 +46,9 @@ pub(crate) struct Queued {
 
 /// Copies arguments that are about to be queued, so that they do not pin the whole input buffer. Returns their bytes.
 pub(crate) fn detach(arguments: &mut Arguments) -> usize {
-    arguments.iter_mut().for_each(|argument| *argument = Bytes::copy_from_slice(argument));
+    // The name of the command is not kept.
+    let mut copy = Bytes::from(arguments.get(1..).unwrap_or_default().concat());
+    arguments.iter_mut().skip(1).for_each(|argument| *argument = copy.split_to(argument.len()));
     arguments.iter().skip(1).map(|argument| argument.len() + size_of::<Bytes>()).sum()
 }
 

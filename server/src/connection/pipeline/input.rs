@@ -4,9 +4,13 @@ use super::backlog::Backlog;
 use crate::config::sizes::SMALL_INPUT;
 use crate::connection::thread::budget::Budget;
 use crate::net::socket::Socket;
-use crate::resp::{Arguments, ProtocolError, RequestDecoder, RequestLimits};
+use crate::resp::{Arguments, ProtocolError, RequestDecoder, RequestLimits, first_arguments};
 use bytes::BytesMut;
+use skink_engine::command::Access;
+use skink_engine::engine::Store;
 use skink_engine::env::memory::{self, Purpose};
+use skink_engine::key::{Key, Space};
+use smallvec::SmallVec;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,6 +18,8 @@ use std::task::{Context, Poll, ready};
 
 /// Bytes to reserve in the buffer for one socket read.
 const READ_LEN: usize = 16 << 10;
+/// The most requests whose keys are prefetched at once.
+const PREFETCHED: usize = 16;
 /// Approximate overhead of a queued command or a watched key, in bytes.
 pub(crate) const ENTRY_OVERHEAD: usize = 256;
 
@@ -32,12 +38,14 @@ pub(crate) struct Input {
     budget: Rc<Budget>,
     /// Bytes charged to `budget`.
     charged: usize,
+    /// The next requests whose keys have been prefetched.
+    prefetched: usize,
 }
 
 impl Input {
     pub(crate) fn new(budget: Rc<Budget>, limits: RequestLimits) -> Input {
         let (buffer, backlog) = Default::default();
-        Input { decoder: RequestDecoder::new(limits), buffer, backlog, allocated: 0, budget, charged: 0 }
+        Input { decoder: RequestDecoder::new(limits), buffer, backlog, allocated: 0, budget, charged: 0, prefetched: 0 }
     }
 
     pub(crate) fn backlog_mut(&mut self) -> &mut Backlog {
@@ -62,6 +70,19 @@ impl Input {
             self.allocated = 0;
         }
         request
+    }
+
+    /// Prefetches the keys of the buffered requests, so that their cache misses and disk reads overlap. Call this after
+    /// a local read, because more are likely to follow.
+    #[inline]
+    pub(crate) fn prefetch(&mut self, store: &Store, database: Space) {
+        self.prefetched = self.prefetched.saturating_sub(1);
+        if self.prefetched == 0 && !self.buffer.is_empty() && store.exceeds_cpu_caches() {
+            let names = first_arguments(&self.buffer).take(PREFETCHED).inspect(|_| self.prefetched += 1);
+            let keys =
+                names.filter(|name| !name.is_empty()).map(|name| (store.hash(Key::new(database, name)), Access::Read));
+            store.prefetch_keys(&keys.collect::<SmallVec<_, PREFETCHED>>());
+        }
     }
 
     /// Reserves capacity for the next socket read, unless [`Input::charge`] fails. Returns whether it did.

@@ -83,7 +83,7 @@ pub(crate) enum OperationResult {
     Watch(Result<Vec<Precondition>, StepError>),
     /// A key watched as absent now exists. The read that detected this must still be executed.
     WatchedKeyAppeared(Plan, Shape),
-    /// A write has waited, possibly for this permit, and passes the gate again.
+    /// A command has waited, possibly for this permit, and passes the gate again.
     Retry(Plan, Shape, Option<Permit>),
     /// The replica cannot serve an up-to-date state.
     Refused(Refusal),
@@ -105,7 +105,7 @@ pub(crate) enum Next {
     Exec,
 }
 
-/// Holds back a write for as long as the gate has said. The earlier requests of its connection must be answered.
+/// Holds back a command for as long as the gate has said. The earlier requests of its connection must be answered.
 pub(crate) fn wait(context: &Rc<ThreadContext>, reason: Wait, plan: Plan, shape: Shape) -> Operation {
     let context = Rc::clone(context);
     Box::pin(async move {
@@ -135,6 +135,11 @@ pub(crate) fn wait(context: &Rc<ThreadContext>, reason: Wait, plan: Plan, shape:
                 if !await_admission(&context, demand, basis).await {
                     return OperationResult::Refused(admission_timeout());
                 }
+            }
+            Wait::ColdRecords => {
+                let (engine, plan) = (Arc::clone(replica.engine()), plan.clone());
+                // Without a thread, the read waits for the disk itself.
+                let _ = run_blocking(move || engine.store().load(&plan)).await;
             }
             Wait::Throttle(load) => {
                 let timeout = replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);

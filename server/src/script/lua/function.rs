@@ -1,7 +1,8 @@
 //! The libraries of `FUNCTION LOAD` in the VM: their compilation, their registration, and calls of their functions.
 //!
-//! A library's *top level* is its source, run as a script, which registers its functions. Every call runs it again. The
-//! *prelude* is `prelude.lua`, whose `loader` and `runner` run a top level and a function, and catch their errors.
+//! A library's *top level* is its source, run as a script, which registers its functions. The first call runs it, and
+//! the library then stays *loaded*, with its variables, until [`Loaded`] drops it. The *prelude* is `prelude.lua`, whose
+//! `loader` and `runner` run a top level and a function, and catch their errors.
 
 use super::compiler::{FLAGS, Script};
 use super::errors;
@@ -12,6 +13,8 @@ use crate::resp::{Arguments, Frame, ReplyWriter};
 use bytes::Bytes;
 use mlua::{LuaString, Table, Value};
 use skink_engine::command::family::library::Function;
+use std::cell::RefCell;
+use std::collections::HashMap;
 
 /// The function that a [`Script`] calls after it has run as the top level of its library.
 #[derive(Debug, Clone)]
@@ -31,6 +34,22 @@ impl Script {
     pub(crate) fn calling(self, library: &str, function: &Function) -> Script {
         let callee = Callee { name: function.name.clone(), label: format!("#!lua name={library}") };
         Script { callee: Some(Box::new(callee)), ..self.with_flags(&function.flags) }
+    }
+}
+
+/// The loaded libraries: the prelude's table of each one's functions, by its [id](library_id).
+#[derive(Default)]
+pub(super) struct Loaded(RefCell<HashMap<Sha, Table>>);
+
+impl Loaded {
+    /// Drops all, so that their next calls run their top levels again. Returns whether there were any.
+    pub(super) fn clear(&self) -> bool {
+        !self.0.take().is_empty()
+    }
+
+    /// Drops one library.
+    pub(super) fn remove(&self, id: &Sha) {
+        self.0.borrow_mut().remove(id);
     }
 }
 
@@ -94,7 +113,22 @@ impl Vm {
         })
     }
 
-    /// Loads a library, calls one of its functions, and writes the reply.
+    /// Resets the variables of all libraries.
+    pub(crate) fn unload_libraries(&self) {
+        self.loaded.clear();
+    }
+
+    /// Returns the table of a library's functions, and loads the library if necessary.
+    fn functions_of(&self, library: &Script) -> mlua::Result<Result<Table, LoadError>> {
+        if let Some(registered) = self.loaded.0.borrow().get(&library.sha) {
+            return self.environment.enter_library(&self.lua).map(|()| Ok(registered.clone()));
+        }
+        Ok(self
+            .load(library)?
+            .inspect(|registered| _ = self.loaded.0.borrow_mut().insert(library.sha, registered.clone())))
+    }
+
+    /// Calls a function of a library, and writes the reply.
     pub(super) fn call_function(
         &self,
         (library, callee): (&Script, &Callee),
@@ -102,7 +136,7 @@ impl Vm {
         run: &Run<'_>,
         reply: &mut ReplyWriter<'_>,
     ) -> mlua::Result<()> {
-        let entry = self.load(library)?.and_then(|registered| {
+        let entry = self.functions_of(library)?.and_then(|registered| {
             let entry = registered.raw_get::<Table>(callee.name.to_ascii_lowercase());
             entry.map_err(|_| LoadError("ERR the library has not registered this function again".into()))
         });

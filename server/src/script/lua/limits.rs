@@ -20,6 +20,8 @@ pub(super) const MAX_MEMORY: usize = 256 << 20;
 const PAGE_MARGIN: usize = 2 << 20;
 /// The least growth of the heap between full collections, in bytes. It also bounds the garbage that a script inherits.
 const MIN_COLLECTED: usize = 4 << 20;
+/// Between scripts, the heap may keep one part in this many of what a script may use.
+const KEPT_PART: usize = 4;
 /// The most bytes of heap that one byte of input becomes. In MessagePack it can be a table (up to 64) and a slot in its
 /// parent (48 while the parent doubles).
 pub(super) const MAX_EXPANSION: usize = 128;
@@ -80,9 +82,21 @@ impl ScriptLimits {
 
     /// Collects garbage between scripts, if there may be much of it.
     pub(super) fn release_garbage(&self, lua: &Lua) {
-        if lua.used_memory() > self.idle_size.get() + MIN_COLLECTED && lua.gc_collect().is_ok() {
+        if lua.used_memory() > self.idle_size.get() + MIN_COLLECTED {
+            self.collect(lua);
+        }
+    }
+
+    /// Collects all garbage between scripts.
+    pub(super) fn collect(&self, lua: &Lua) {
+        if lua.gc_collect().is_ok() {
             self.idle_size.set(lua.used_memory());
         }
+    }
+
+    /// Returns whether so much survived the last collection that the variables of libraries must go.
+    pub(super) fn keeps_too_much(&self) -> bool {
+        self.idle_size.get() > self.max_memory() / KEPT_PART
     }
 
     /// Returns whether the script is aborted or cancelled.

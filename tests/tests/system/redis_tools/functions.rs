@@ -86,6 +86,23 @@ fn libraries_move_between_servers() {
 }
 
 #[test]
+fn library_stays_loaded_until_it_is_replaced_or_a_call_is_aborted() {
+    let _watchdog = Watchdog::minutes(5, "library_stays_loaded_until_it_is_replaced_or_a_call_is_aborted");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    let source = "#!lua name=counter
+        local calls = 0
+        redis.register_function('count', function() calls = calls + 1 return calls end)
+        redis.register_function('bomb', function() calls = 100 string.rep('x', 1e9) end)";
+    for _ in 0..2 {
+        wire.call(&[b"FUNCTION", b"LOAD", b"REPLACE", source.as_bytes()]);
+        wire.exchange("FCALL count 0; EVAL return(7) 0; FCALL count 0", ":1; :7; :2");
+    }
+    assert!(wire.say("FCALL bomb 0").contains("memory limit"));
+    wire.exchange("FCALL count 0; FUNCTION DELETE counter; FCALL count 0", ":1; +OK; -ERR Function not found");
+}
+
+#[test]
 fn libraries_have_the_limits_of_scripts() {
     let _watchdog = Watchdog::minutes(5, "libraries_have_the_limits_of_scripts");
     let server = Server::start(&[]);

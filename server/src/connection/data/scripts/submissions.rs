@@ -76,8 +76,8 @@ impl UnansweredCalls {
             && self.unsent.front().is_some_and(|call| self.fits(call.len()))
     }
 
-    /// Sends the first unsent calls as one submission.
-    pub(super) fn send(&mut self, server: &Arc<ServerContext>, submitter: Submitter) {
+    /// Sends the first unsent calls as one submission. `is_alone` says that no other client's calls are expected.
+    pub(super) fn send(&mut self, server: &Arc<ServerContext>, submitter: Submitter, is_alone: bool) {
         let mut calls = Vec::new();
         while calls.len() < MAX_SUBMISSION_CALLS && self.can_send() {
             calls.extend(self.unsent.pop_front().inspect(|call| self.in_flight_len += call.len()));
@@ -89,7 +89,10 @@ impl UnansweredCalls {
             drop(sender.send(Ok(outcomes.into_iter().map(|outcome| decode(&server, &submitter, outcome)).collect())));
         };
         let caller = Caller { client: Arc::downgrade(&self.client), follows_previous: self.has_any_in_flight() };
-        server.replica.submit_calls(owner, calls.clone(), Some(caller), Box::new(reply));
+        match is_alone {
+            true => server.replica.submit_calls_and_help(owner, calls.clone(), caller, Box::new(reply)),
+            false => server.replica.submit_calls(owner, calls.clone(), Some(caller), Box::new(reply)),
+        }
         let answer = unless_stalled(Arc::clone(&server.replica), receiver, |errors| errors.uncertain);
         let answer =
             async { answer.await.unwrap_or_else(|_| Err(WriteError::Uncertain("the replica has stopped".into()))) };

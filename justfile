@@ -59,6 +59,12 @@ bench NAME *ARGUMENTS:
 instructions *ARGUMENTS:
     .ci/stages/instructions {{ARGUMENTS}}
 
+# Compare the CPU time of every family of commands with Valkey's, for example: just sweep "small hashes".
+[positional-arguments]
+sweep *ARGUMENTS:
+    cargo build --release
+    python3 benches/sweep "$@"
+
 # Check the licenses and sources of dependencies against deny.toml. Requires cargo-deny.
 deny:
     cargo deny check licenses bans sources

@@ -138,13 +138,24 @@ impl Replica {
                 assert_eq!(local.as_ref(), Some(&reply));
             }
             self.disturb();
-            reply
+            without_scans(command, reply)
         });
         replies.collect()
     }
 
     fn messages(&self, instance: u64) -> Published {
         self.engine.store().take_published(Instance::new(instance).unwrap(), Instance::ZERO)
+    }
+}
+
+/// How far a scan gets depends on which nodes have records, and may differ between replicas.
+fn without_scans(command: &Command, reply: Reply) -> Reply {
+    match reply {
+        Reply::Transaction(replies) => {
+            Reply::Transaction(command.parts().iter().zip(replies).map(|(part, it)| without_scans(part, it)).collect())
+        }
+        reply if command.is_scan() && !reply.is_failure() => Reply::Null,
+        reply => reply,
     }
 }
 

@@ -185,6 +185,7 @@ fn chunked_hyperloglog_is_counted_and_changed() {
     let count = HyperLogLogCommand::Count { keys: vec!["k".into()] };
     for (element, size) in [("a", 1), ("b", 2)] {
         assert_eq!(session.run(add(element)), Reply::Integer(1));
+        session.run(expire(Expiry::InMs(9)));
         session.run(count.clone());
         session.run(expire(Expiry::InMs(5)));
         assert!(is_chunked(&session));
@@ -198,7 +199,7 @@ fn wrong_chunk_length_is_a_defect_and_a_fault() {
     const CHUNK_LEN_AT: usize = 4;
     let mut session = Session::new();
     session.context.max_value_len = 1 << 10;
-    for command in [set(16), super::read("k"), expire(Expiry::InMs(5))] {
+    for command in [set(16), expire(Expiry::InMs(9)), super::read("k"), expire(Expiry::InMs(5))] {
         session.run(command);
     }
     for (chunk_len, is_valid) in [(4, true), (0, false), (3, false), (5, false)] {

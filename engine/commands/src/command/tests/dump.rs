@@ -56,7 +56,7 @@ fn empty_collections_and_repeated_members_change_nothing() {
 fn only_a_payload_that_is_small_once_decompressed_is_an_ordinary_write() {
     let is_large = |payload: Vec<u8>| {
         let sizes = Sizes { max_value_len: 64 << 20, look_up: &|_| Default::default(), small_writes_len: 0 };
-        crate::testing::plan(&restore(&"key".into(), payload).into()).cost(&sizes).0.is_large
+        crate::testing::plan(&restore(&"key".into(), payload).into()).cost(&sizes).0.demand.worst_case > 0
     };
     let list = |len: u64| {
         let mut encoder = Encoder::begin(Encoding::List);

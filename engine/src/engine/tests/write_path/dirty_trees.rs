@@ -102,9 +102,22 @@ fn transaction_changes_its_trees_in_place_or_not_at_all() {
     ];
     assert_like_reference(|replica| drop(replica.execute(&batch_of(2, 1000, commands.clone()))));
     let mut replica = with_collections(Policy::Never);
-    let before = replica.engine.store().written_bytes();
+    let before = replica.engine.store().live_bytes();
     replica.execute(&batch_of(2, 1000, commands[..1].to_vec()));
-    assert_eq!(replica.engine.store().written_bytes(), before);
+    assert_eq!(replica.engine.store().live_bytes(), before);
+}
+
+/// A read leaves a small collection in memory without an index.
+#[test]
+fn range_is_removed_from_a_tree_that_was_only_read() {
+    let mut replica = Replica::open(Policy::Always);
+    replica.execute(&batch_of(1, 1000, vec![push("list"); 2]));
+    replica.policy = Policy::Never;
+    for _ in 0..2 {
+        read(replica.engine.store(), &on_list("list", ListOperation::Range(Indexes::ALL)));
+    }
+    assert!(!replica.execute(&batch_of(2, 1000, [pop(Side::Left, 1)]))[0].is_failure());
+    assert_eq!(read(replica.engine.store(), &on_list("list", ListOperation::Length)), Reply::Integer(1));
 }
 
 /// A key keeps moving between two names, of which one call must see exactly one.
@@ -115,7 +128,7 @@ fn local_scan_sees_one_state_and_writes_nothing_back() {
         (replica.engine.store(), DatabaseCommand::Scan { cursor: 0, limit: 9999, pattern: None, type_name: None });
     let (before, scan) = (held(store), Command::from(scan));
     let count = || match read(store, &scan) {
-        Reply::Array(page) if let [_, Reply::Array(keys)] = &page[..] => keys.len(),
+        Reply::Array(ref page) if let [_, Reply::Array(keys)] = &page[..] => keys.len(),
         other => panic!("{other:?}"),
     };
     assert_eq!(count(), 2);

@@ -97,9 +97,7 @@ impl Replicas {
         let batch = batch_of(self.instance, now_ms, commands);
         let expected = self.reference.execute(&batch);
         for replica in [&mut self.leader, &mut self.follower] {
-            for ((reply, expected), (command, _)) in replica.execute(&batch).iter().zip(&expected).zip(&batch) {
-                assert!(reply == expected || command.unnamed_keys().is_some(), "{command:?}: {reply:?}, {expected:?}");
-            }
+            assert_eq!(replica.execute(&batch), expected);
         }
     }
 

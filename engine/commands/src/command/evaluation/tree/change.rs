@@ -347,6 +347,7 @@ impl Tree {
         mut select: impl FnMut(&mut Evaluation<'_>, &[u8], &[u8]) -> Evaluated<bool>,
     ) -> Evaluated<u64> {
         self.pay_for_descent(cx, &[])?;
+        self.index_root()?;
         let removed = self.remove_below(cx, NodeRef::ROOT, self.len(), ranks, &mut select)?;
         if removed > 0 {
             self.shrink(cx)?;

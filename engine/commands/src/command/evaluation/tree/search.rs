@@ -135,7 +135,7 @@ impl Tree {
 
     /// Gives the root an index, if it was opened without one.
     #[inline(always)]
-    fn index_root(&mut self) -> Evaluated<()> {
+    pub(super) fn index_root(&mut self) -> Evaluated<()> {
         if self.nodes.ensure_root_index() { Ok(()) } else { Err(self.malformed().into()) }
     }
 

@@ -18,11 +18,11 @@ struct Crate {
 }
 
 const CRATES: [Crate; 7] = [
-    Crate { folder: "engine/commands", below: &[], max_lines: 17_400, nested: &["command/*"] },
+    Crate { folder: "engine/commands", below: &[], max_lines: 17_800, nested: &["command/*"] },
     Crate {
         folder: "engine",
         below: &["commands"],
-        max_lines: 18_900,
+        max_lines: 19_200,
         nested: &[
             "backup/archive",
             "backup/verify",
@@ -38,7 +38,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "replication",
         below: &["commands", "engine"],
-        max_lines: 32_800,
+        max_lines: 33_000,
         nested: &[
             "batch/progress",
             "cluster/*",

@@ -114,6 +114,25 @@ pub(crate) enum Stage {
     Finished,
 }
 
+/// Tells later rounds that a call has run in vain. The interpreter then forgets what it keeps between calls (L5).
+pub(crate) type DiscardFlag = Arc<AtomicBool>;
+
+/// Stands for the calls of one round. Dropping it sets the [`DiscardFlag`], unless they were confirmed.
+#[derive(Default)]
+pub(crate) struct Unconfirmed(Option<DiscardFlag>);
+
+impl Unconfirmed {
+    pub(crate) fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unconfirmed {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|flag| flag.store(true, Ordering::SeqCst));
+    }
+}
+
 /// What a round has produced so far.
 #[derive(Default)]
 pub(crate) struct Results {
@@ -135,6 +154,8 @@ pub(crate) struct Results {
     pub(crate) has_conflict: bool,
     /// Whether the replies hold only once the log has the round's batch, even if that is empty.
     pub(crate) needs_log: bool,
+    /// The node keeps this until the round has its verdict.
+    pub(crate) unconfirmed: Unconfirmed,
     /// The outcome of the transactions, if the round has finished and its draft has no other writes.
     pub(crate) drafted: Option<(Drafted, DraftedChanges)>,
 }
@@ -197,6 +218,7 @@ pub(crate) struct RoundHandle {
     results: Arc<Mutex<Results>>,
     is_cancelled: Arc<AtomicBool>,
     extension: Arc<Mutex<Duration>>,
+    unconfirmed: Unconfirmed,
 }
 
 impl RoundHandle {
@@ -228,8 +250,13 @@ impl RoundHandle {
     }
 
     /// Ends the round. The results are taken before it is cancelled, so none of them comes from an interrupted call.
-    pub(crate) fn end(self) -> Results {
-        std::mem::take(&mut self.results.lock())
+    pub(crate) fn end(mut self) -> Results {
+        let mut results = std::mem::take(&mut *self.results.lock());
+        // A call of an unfinished round may still run, or begin.
+        if results.stage == Stage::Finished {
+            results.unconfirmed = std::mem::take(&mut self.unconfirmed);
+        }
+        results
     }
 }
 
@@ -262,6 +289,7 @@ pub struct Round {
     extension: Arc<Mutex<Duration>>,
     results: Arc<Mutex<Results>>,
     is_cancelled: Arc<AtomicBool>,
+    discard_flag: DiscardFlag,
 }
 
 impl Round {
@@ -273,10 +301,13 @@ impl Round {
         in_flight: Option<InFlight>,
         max_len: usize,
         calls: Vec<Bytes>,
+        discard_flag: &DiscardFlag,
     ) -> (Round, RoundHandle) {
         let mut draft = Draft::new(engine, instance.revision(0), time.now_ms, max_len);
         draft.set_settled_time(time.settled_ms);
-        let handle = RoundHandle { results: Arc::default(), is_cancelled: Arc::default(), extension: Arc::default() };
+        let (results, is_cancelled, extension) = Default::default();
+        let unconfirmed = Unconfirmed(Some(Arc::clone(discard_flag)));
+        let handle = RoundHandle { results, is_cancelled, extension, unconfirmed };
         let round = Round {
             calls: calls.into_iter(),
             draft: Some(draft),
@@ -290,6 +321,7 @@ impl Round {
             extension: Arc::clone(&handle.extension),
             results: Arc::clone(&handle.results),
             is_cancelled: Arc::clone(&handle.is_cancelled),
+            discard_flag: Arc::clone(discard_flag),
         };
         (round, handle)
     }
@@ -315,8 +347,13 @@ impl Round {
         self.results.lock().abort_observer = Some(observer);
     }
 
-    /// Runs the next call, and returns `false` if there is none. A call may run again in a later round, so `run` must
-    /// have no effects outside the draft.
+    /// Returns whether any call, of this round or an earlier one, has turned out to have no effect since the last time.
+    pub fn take_discard_flag(&self) -> bool {
+        self.discard_flag.load(Ordering::Relaxed) && self.discard_flag.swap(false, Ordering::SeqCst)
+    }
+
+    /// Runs the next call, and returns `false` if there is none. A call may run again in a later round, so the effects
+    /// of `run` outside the draft must be undone if [`Round::take_discard_flag`] says so.
     pub fn run_next(&mut self, run: impl FnOnce(&Bytes, &mut Draft) -> Ending) -> bool {
         let now = self.clock.elapsed();
         let began = *self.began.get_or_insert(now);
@@ -328,7 +365,7 @@ impl Round {
         self.results.lock().stage = Stage::InCall(now);
         self.in_flight.take().into_iter().for_each(|in_flight| draft.follow(in_flight));
         let ending = run(&call, &mut draft);
-        let had_writes = draft.has_writes();
+        let (had_writes, is_commit) = (draft.has_writes(), matches!(ending, Ending::Commit(_)));
         // The reply and the writes of the call, or `None` if it must run again in a later round.
         let outcome = match ending {
             _ if draft.has_conflict() => None,
@@ -355,6 +392,9 @@ impl Round {
                 && writes.as_ref().is_none_or(|writes| writes.batch_len <= self.batch_capacity)
         };
         let outcome = outcome.filter(fits);
+        if !(is_commit && matches!(outcome, Some((Ok(_), _)))) {
+            self.discard_flag.store(true, Ordering::SeqCst);
+        }
         // The draft is kept if the call has written nothing, or if its writes join the batch. Later calls must not see
         // discarded writes. A large call takes all changes with it, so no call may follow it either.
         if !had_writes || matches!(&outcome, Some((_, Some(Writes { encoded: None, .. })))) {

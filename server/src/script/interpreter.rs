@@ -66,7 +66,7 @@ impl Interpreter {
         let current_script = round.current_script();
         let statistics = Arc::clone(&self.statistics);
         round.observe_aborts(Box::new(move |sha, is_interrupted| statistics.count_abort(sha, is_interrupted)));
-        while round.run_next(|call, draft| {
+        while forget_discarded_calls(round, idle_vm.as_ref()).run_next(|call, draft| {
             // A call changes nothing but the draft and the VM, and a panic discards both.
             let run = AssertUnwindSafe(|| {
                 let mut vm = idle_vm
@@ -158,6 +158,12 @@ impl Interpreter {
         answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
         Ok(Ending::Commit(answer.encode()))
     }
+}
+
+/// Resets the variables of libraries if they may have the changes of a call that has had no effect (L5).
+fn forget_discarded_calls<'r>(round: &'r mut Round, vm: Option<&Vm>) -> &'r mut Round {
+    vm.filter(|_| round.take_discard_flag()).into_iter().for_each(Vm::unload_libraries);
+    round
 }
 
 fn no_effect(why: impl Display) -> Refusal {

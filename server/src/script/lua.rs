@@ -185,12 +185,8 @@ impl Vm {
             result.and(self.environment.leave(&self.lua))
         });
         run.resume_panic();
-        // A call that has had no effect must not leave half of its changes in the library's variables.
-        if script.callee.is_some() && result.is_err() {
-            self.loaded.remove(&script.sha);
-        }
-        if self.limits.keeps_too_much() && self.loaded.clear() {
-            self.limits.collect(&self.lua);
+        if self.limits.keeps_too_much() {
+            self.unload_libraries();
         }
         result
     }

@@ -7,7 +7,7 @@
 use super::rounds::Submission;
 use super::runaways::Kill;
 use crate::batch::admission::Reservation;
-use crate::batch::round::Completed;
+use crate::batch::round::{Completed, Unconfirmed};
 use crate::batch::{BatchOutcome, Refusal, WriteError};
 use crate::core::Core;
 use crate::core::context::output::{BatchReply, ReadBatch, ReadSet, ReadView, ReadyReads};
@@ -51,6 +51,7 @@ pub(super) struct Proposed {
     pub(super) submissions: Vec<Submission>,
     /// The first calls of those submissions.
     pub(super) calls: Vec<Completed>,
+    pub(super) unconfirmed: Unconfirmed,
     /// The bytes that their replies and writes take.
     pub(super) memory: usize,
     /// The kills that have ended it. They wait for its guard, because the call runs again if that fails.

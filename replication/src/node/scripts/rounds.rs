@@ -31,7 +31,9 @@ use super::proposed::{Proposed, Verdict, verdict_on_first};
 use super::runaways::{Cause, Kill, Runaways, Suspect, is_busy, subject};
 use super::{is_kill, overloaded, submission_size};
 use crate::batch::admission::Reservation;
-use crate::batch::round::{CallOutcome, Completed, Owner, Results, Round, RoundHandle, Stage, TIME_SLICE, UserId};
+use crate::batch::round::{
+    CallOutcome, Completed, DiscardFlag, Owner, Results, Round, RoundHandle, Stage, TIME_SLICE, UserId,
+};
 use crate::batch::{self, LocalBatch, LocalCommand, Refusal, WriteError};
 use crate::constants::sizes::{MAX_BODY_LEN, MAX_ROUND_CALLS, MAX_SUBMISSION_CALLS, MAX_WAITING_BYTES};
 use crate::constants::timeouts::{
@@ -162,6 +164,7 @@ pub(super) struct Rounds {
     commit_time: Duration,
     /// The tick until which the last round and its commit may pause the request clocks; 0 if it is short.
     busy_until: u64,
+    discard_flag: DiscardFlag,
     runaways: Runaways,
 }
 
@@ -428,7 +431,8 @@ impl Rounds {
         let last_drafted = last_drafted.filter(|_| first_drafted < guard.instance);
         let max_len = batch::max_len(&cx.engine, (!core.paxos().is_standalone()).then_some(MAX_BODY_LEN));
         let calls = submissions.iter().flat_map(|submission| &submission.calls).cloned().collect();
-        let (round, handle) = Round::new(&cx.engine, (guard.instance, read_time), in_flight, max_len, calls);
+        let (round, handle) =
+            Round::new(&cx.engine, (guard.instance, read_time), in_flight, max_len, calls, &self.discard_flag);
         if !has_waiting_proposals(&core.ordering) {
             let max_extension = MAX_EXTENSION.min(cx.options.script_timeout / EXTENSION_PART);
             handle.set_extension(self.commit_time.saturating_sub(TIME_SLICE).min(max_extension));
@@ -478,7 +482,9 @@ impl Rounds {
             || results.stage != Stage::Finished
             || self.is_round_long();
         let (calls, verdict, at, since) = (results.calls, Arc::default(), cx.elapsed(), cx.request_clock.now());
-        let proposed = Proposed { guard, has_batch, submissions, calls, memory, kills, verdict, at, since };
+        let unconfirmed = results.unconfirmed;
+        let proposed =
+            Proposed { guard, has_batch, submissions, calls, unconfirmed, memory, kills, verdict, at, since };
         if !has_batch {
             self.confirmations.extend(proposed.confirmation(core));
             self.proposed.push_back(proposed);
@@ -557,7 +563,10 @@ impl Rounds {
         }
         proposed.kills.into_iter().for_each(|kill| kill.settle(cx, links, is_aborted));
         let error = match verdict {
-            Verdict::Confirmed => None,
+            Verdict::Confirmed => {
+                proposed.unconfirmed.confirm();
+                None
+            }
             Verdict::Aborted => return proposed.submissions,
             Verdict::Failed(error) => Some(error),
         };

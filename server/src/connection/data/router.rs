@@ -183,8 +183,11 @@ impl Router<'_> {
         let (command, has_many_keys) = (plan.command(), plan.check_key_count().is_err());
         // A read of too many keys for one command becomes a call, which allows more work than a pinned read. `MGET`
         // without a `WATCH` is pinned instead, because that allows a longer reply.
-        // A call of `SCAN` is short, unless it waits for the disk.
-        let is_short_scan = command.is_scan() && !self.context.server.replica.engine().store().may_exceed_memory();
+        // A call of `SCAN` is short, unless it waits for the disk, or for a segment that a stalled thread has locked.
+        let replica = &self.context.server.replica;
+        let is_short_scan = command.is_scan()
+            && !replica.engine().store().may_exceed_memory()
+            && replica.keeps_clients_waiting().is_none();
         let needs_pin = plan.footprint() == Footprint::Everything && !is_short_scan
             || has_many_keys
                 && matches!(command.action, Action::String(StringCommand::ReadMany { .. }))

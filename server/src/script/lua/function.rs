@@ -1,7 +1,7 @@
 //! The libraries of `FUNCTION LOAD` in the VM: their compilation, their registration, and calls of their functions.
 //!
 //! A library's *top level* is its source, run as a script, which registers its functions. The first call runs it, and
-//! the library then stays *loaded*, with its variables, until [`Loaded`] drops it. The *prelude* is `prelude.lua`, whose
+//! the library then stays *loaded*, with its variables, until the VM unloads all. The *prelude* is `prelude.lua`, whose
 //! `loader` and `runner` run a top level and a function, and catch their errors.
 
 use super::compiler::{FLAGS, Script};
@@ -37,20 +37,14 @@ impl Script {
     }
 }
 
-/// The loaded libraries: the prelude's table of each one's functions, by its [id](library_id).
-#[derive(Default)]
-pub(super) struct Loaded(RefCell<HashMap<Sha, Table>>);
+/// The loaded libraries, by their [ids](library_id).
+pub(super) type Loaded = RefCell<HashMap<Sha, Library>>;
 
-impl Loaded {
-    /// Drops all, so that their next calls run their top levels again. Returns whether there were any.
-    pub(super) fn clear(&self) -> bool {
-        !self.0.take().is_empty()
-    }
-
-    /// Drops one library.
-    pub(super) fn remove(&self, id: &Sha) {
-        self.0.borrow_mut().remove(id);
-    }
+/// What a loaded library keeps between its calls.
+pub(super) struct Library {
+    /// The prelude's table of its functions.
+    functions: Table,
+    settings: libraries::Settings,
 }
 
 /// The host of a library's top level, which may run no commands.
@@ -115,17 +109,19 @@ impl Vm {
 
     /// Resets the variables of all libraries.
     pub(crate) fn unload_libraries(&self) {
-        self.loaded.clear();
+        if !self.loaded.take().is_empty() {
+            self.limits.release_survivors(&self.lua);
+        }
     }
 
     /// Returns the table of a library's functions, and loads the library if necessary.
     fn functions_of(&self, library: &Script) -> mlua::Result<Result<Table, LoadError>> {
-        if let Some(registered) = self.loaded.0.borrow().get(&library.sha) {
-            return self.environment.enter_library(&self.lua).map(|()| Ok(registered.clone()));
+        if let Some(loaded) = self.loaded.borrow().get(&library.sha) {
+            libraries::replace_settings(&self.lua, loaded.settings);
+            return self.environment.enter_library(&self.lua).map(|()| Ok(loaded.functions.clone()));
         }
-        Ok(self
-            .load(library)?
-            .inspect(|registered| _ = self.loaded.0.borrow_mut().insert(library.sha, registered.clone())))
+        let keep = |functions: &Table| Library { functions: functions.clone(), settings: Default::default() };
+        Ok(self.load(library)?.inspect(|functions| _ = self.loaded.borrow_mut().insert(library.sha, keep(functions))))
     }
 
     /// Calls a function of a library, and writes the reply.
@@ -150,6 +146,9 @@ impl Vm {
         let [keys, arguments] = self.environment.tables(&self.lua, self.has_direct_path.then_some(run), inputs)?;
         let (succeeded, result, line): (bool, Value, Option<usize>) =
             direct::with_current(run, || self.environment.runner.call((callback, keys, arguments)))?;
+        if let Some(loaded) = self.loaded.borrow_mut().get_mut(&library.sha) {
+            loaded.settings = libraries::replace_settings(&self.lua, Default::default());
+        }
         if succeeded {
             return self.write_result(run, &result, reply);
         }

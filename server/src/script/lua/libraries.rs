@@ -13,6 +13,8 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
+pub(super) use json::Settings;
+
 use super::direct::{self, Shortcut};
 use super::{check_limits, out_of_memory};
 use mlua::{Lua, Table};
@@ -43,7 +45,10 @@ pub(super) fn install_direct_path(lua: &Lua) -> mlua::Result<()> {
 
 /// Restores the default settings of `cjson`, so that no script depends on those that ran before it.
 pub(super) fn reset(lua: &Lua) {
-    if let Some(settings) = lua.app_data_ref::<json::SharedSettings>() {
-        settings.take();
-    }
+    replace_settings(lua, Settings::default());
+}
+
+/// Sets the settings of `cjson`, and returns the previous ones.
+pub(super) fn replace_settings(lua: &Lua, settings: Settings) -> Settings {
+    lua.app_data_ref::<json::SharedSettings>().map_or(settings, |shared| shared.replace(settings))
 }

@@ -87,8 +87,15 @@ impl ScriptLimits {
         }
     }
 
-    /// Collects all garbage between scripts.
-    pub(super) fn collect(&self, lua: &Lua) {
+    /// Collects what has survived between scripts and is garbage now, if that may be much. Otherwise the next script's
+    /// limit would begin above it.
+    pub(super) fn release_survivors(&self, lua: &Lua) {
+        if self.idle_size.get() > MIN_COLLECTED {
+            self.collect(lua);
+        }
+    }
+
+    fn collect(&self, lua: &Lua) {
         if lua.gc_collect().is_ok() {
             self.idle_size.set(lua.used_memory());
         }

@@ -99,7 +99,24 @@ fn library_stays_loaded_until_it_is_replaced_or_a_call_is_aborted() {
         wire.exchange("FCALL count 0; EVAL return(7) 0; FCALL count 0", ":1; :7; :2");
     }
     assert!(wire.say("FCALL bomb 0").contains("memory limit"));
+    wire.exchange("FCALL count 0; MULTI; FCALL count 0; EVAL string.rep('x',1e9) 0", ":1; +OK; +QUEUED; +QUEUED");
+    assert!(wire.say("EXEC").contains("memory limit"));
     wire.exchange("FCALL count 0; FUNCTION DELETE counter; FCALL count 0", ":1; +OK; -ERR Function not found");
+}
+
+#[test]
+fn library_keeps_its_own_settings_and_no_memory_of_aborted_calls() {
+    let _watchdog = Watchdog::minutes(5, "library_keeps_its_own_settings_and_no_memory_of_aborted_calls");
+    let server = Server::start(&[]);
+    let mut wire = server.wire();
+    let source = "#!lua name=hoard
+        local kept = {}
+        cjson.encode_number_precision(3)
+        redis.register_function('digits', function() return #cjson.encode(1.23456) end)
+        redis.register_function('hoard', function() for i = 1, 4 do kept[i] = ('x'):rep(1e8 + i) end return 1 end)";
+    wire.call(&[b"FUNCTION", b"LOAD", source.as_bytes()]);
+    wire.exchange("FCALL digits 0; EVAL return(#cjson.encode(1.23456)) 0; FCALL digits 0", ":4; :7; :4");
+    (0..3).for_each(|_| assert!(wire.say("FCALL hoard 0").contains("memory limit")));
 }
 
 #[test]

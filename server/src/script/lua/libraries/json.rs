@@ -12,7 +12,7 @@ pub(super) const ARRAY_MARKER: &str = "__is_cjson_array";
 pub(super) type SharedSettings = Rc<Cell<Settings>>;
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) struct Settings {
+pub(in crate::script::lua) struct Settings {
     /// Whether an excessively sparse array becomes an object rather than an error.
     pub sparse_convert: bool,
     /// An array is excessively sparse if it is longer than this multiple of its entries, unless this is 0.

@@ -1,22 +1,26 @@
-"""Counts the instructions and atomic operations per request of a Skink binary, and compares them with limits.toml.
+"""Counts what each request costs a Skink binary, and compares that with limits.toml: instructions, atomic operations,
+simulated misses of the instruction cache and of a second level of 1 MiB, and system calls.
 
 Exits with status 1 if a count exceeds its limit, and with 2 if it cannot count. Needs Valgrind and a C compiler.
 """
 
 import argparse
+import math
 import shutil
 import signal
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import limits
-from callgrind import MeasurementError
+from callgrind import EVENTS, MeasurementError
 from measure import measure
 from servers import Skink, Valkey
 from workloads import WORKLOADS
 
 TOP_FUNCTIONS = 20
+PARALLEL_SERVERS = 3
 
 
 def workload_name(text):
@@ -52,29 +56,38 @@ def print_top_functions(name, count, event):
 
 def count_all(arguments, limit_of, folder):
     """Prints a row for each workload, and returns the counts that exceed their limits."""
-    skink = Skink(arguments.skink, folder)
 
-    def count_one(server, name):
-        count = measure(server, name)
-        if arguments.profiles:
+    def count_one(name):
+        # Each server has a clock of its own.
+        (own_folder := folder / name).mkdir()
+        servers = [Skink(arguments.skink, own_folder)]
+        servers += [Valkey(arguments.valkey)] if arguments.valkey and not WORKLOADS[name].is_replayed else []
+        counts = [measure(server, name) for server in servers]
+        for server, count in zip(servers, counts) if arguments.profiles else []:
             arguments.profiles.mkdir(parents=True, exist_ok=True)
             (arguments.profiles / f"{server.name}.{name}").write_text(count.profile.text)
-        return count
+        return counts
 
-    header = f"{'Workload':10}{'Instructions':>14}{'Limit':>11}{'Atomics':>10}{'Limit':>9}"
-    print(header + (f"{'Valkey':>11}{'Ratio':>7}" if arguments.valkey else ""), flush=True)
-    excesses = []
-    for name in arguments.workloads or WORKLOADS:
-        count, limit = count_one(skink, name), limit_of[name]
-        row = f"{name:10}{count.instructions:14,.0f}{limit.instructions:11,}{count.atomics:10,.1f}{limit.atomics:9,}"
-        if arguments.valkey and not WORKLOADS[name].is_replayed:
-            valkey = count_one(Valkey(arguments.valkey), name)
-            row += f"{valkey.instructions:11,.0f}{count.instructions / valkey.instructions:7.2f}"
-        for event in ("instructions", "atomics"):
-            if getattr(count, event) > getattr(limit, event):
-                excesses.append((name, count, event))
-                row += f"  too many {event}"
-        print(row, flush=True)
+    def cells(costs):
+        return "".join(f"{costs[event]:14,.{0 if costs[event] >= 1000 else 3}f}" for event in EVENTS)
+
+    print(f"{'Workload':12}" + "".join(f"{event:>14}" for event in EVENTS), flush=True)
+    names, excesses = list(dict.fromkeys(arguments.workloads)) or list(WORKLOADS), []
+    # The counts do not depend on the load, and a server spends part of its time waiting.
+    pool = ThreadPoolExecutor(PARALLEL_SERVERS)
+    try:
+        # The last workloads take longest, so they start first.
+        counting = {name: pool.submit(count_one, name) for name in reversed(names)}
+        for name in names:
+            count, *valkey = counting[name].result()
+            over = [event for event in EVENTS if count.costs[event] > limit_of[name].get(event, math.inf)]
+            excesses += [(name, count, event) for event in over]
+            notes = "".join(f"  more {event} than {limit_of[name][event]:,}" for event in over)
+            print(f"{name:12}{cells(count.costs)}{notes}", flush=True)
+            for other in valkey:
+                print(f"{'  Valkey':12}{cells(other.costs)}", flush=True)
+    finally:
+        pool.shutdown(cancel_futures=True)
     return excesses
 
 
@@ -83,7 +96,7 @@ def print_report(arguments, folder):
     servers = [Skink(arguments.skink, folder)] + ([Valkey(arguments.valkey)] if arguments.valkey else [])
     for name in arguments.workloads or [name for name, workload in WORKLOADS.items() if not workload.is_replayed]:
         for server in servers:
-            print(server.name, name, round(measure(server, name).instructions), flush=True)
+            print(server.name, name, round(measure(server, name).costs["instructions"]), flush=True)
 
 
 def main():

@@ -1,6 +1,5 @@
 """Runs a server under Callgrind, and reads the profiles that it writes."""
 
-import ctypes
 import os
 import re
 import signal
@@ -13,9 +12,20 @@ from pathlib import Path
 
 # Only a hang should reach this, however busy the machine is.
 TIMEOUT_SECONDS = 300
-PR_SET_PDEATHSIG = 1
 # Valgrind counts each byte of a `rep` instruction, so the C library must not copy or fill with them.
 GLIBC_TUNABLES = "glibc.cpu.x86_rep_stosb_threshold=0x40000000:glibc.cpu.x86_rep_movsb_threshold=0x40000000"
+# The simulated caches, as bytes, ways and bytes per line. The last level has the size of a usual second level.
+CACHES = ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"]
+# What is counted, and the events of Callgrind that add up to it.
+EVENTS = {
+    "instructions": ["Ir"],
+    "atomics": ["Ge"],
+    "code_misses": ["I1mr"],
+    "cache_misses": ["ILmr", "DLmr", "DLmw"],
+    "system_calls": ["sysCount"],
+}
+# The system calls of these functions only wait, or wake a thread. Their number depends on the speed of the machine.
+WAITS = re.compile(r"^syscall$|epoll_p?wait|nanosleep|sched_yield|futex")
 
 
 class MeasurementError(Exception):
@@ -53,14 +63,18 @@ class Profile:
 
     text: str
 
-    def totals(self):
-        """Returns the instructions and the atomic operations."""
-        instructions, atomics = re.search(r"^totals: (\d+) ?(\d*)", self.text, re.MULTILINE).groups()
-        return int(instructions), int(atomics or 0)
+    def totals(self, excluded=None):
+        """Returns the count of each of `EVENTS`, without the functions whose names contain `excluded`."""
+        return {
+            event: sum(cost for function, cost in costs.items() if not excluded or excluded not in function)
+            for event, costs in self.by_function().items()
+        }
 
     def by_function(self):
-        """Returns the instructions and the atomic operations of each function, without those of its callees."""
-        instructions, atomics = Counter(), Counter()
+        """Returns the count of each of `EVENTS` in each function, without that of its callees."""
+        names = re.search(r"^events: (.*)", self.text, re.MULTILINE)[1].split()
+        columns = [(event, names.index(part) + 1) for event, parts in EVENTS.items() for part in parts]
+        counts = {event: Counter() for event in EVENTS}
         function = None
         lines = iter(self.text.splitlines())
         for line in lines:
@@ -69,11 +83,13 @@ class Profile:
             elif line.startswith("calls="):
                 next(lines)  # The cost of the callee.
             elif line[:1].isdigit():
-                # A line number and the two costs, without trailing zeros.
-                costs = [*line.split()[1:], 0, 0]
-                instructions[function] += int(costs[0])
-                atomics[function] += int(costs[1])
-        return {"instructions": instructions, "atomics": atomics}
+                # A line number and the costs, without trailing zeros.
+                costs = line.split()
+                for event, column in columns:
+                    if column < len(costs):
+                        counts[event][function] += int(costs[column])
+        counts["system_calls"] = Counter({it: n for it, n in counts["system_calls"].items() if not WAITS.search(it)})
+        return counts
 
 
 class Process:
@@ -82,21 +98,20 @@ class Process:
     def __init__(self, command, environment, folder, counts_startup=False):
         self._folder = folder
         self._vgdb_prefix = f"--vgdb-prefix={folder / 'vgdb'}"
-        options = ["--tool=callgrind", "--collect-bus=yes", self._vgdb_prefix]
+        options = ["--tool=callgrind", "--collect-bus=yes", "--collect-systime=yes", *CACHES, self._vgdb_prefix]
         options += [f"--instr-atstart={'yes' if counts_startup else 'no'}"]
         options += ["--callgrind-out-file=profile", "--compress-strings=no", "--compress-pos=no", "--separate-recs=1"]
         # Inherit nothing else: Skink, Valgrind and the C library all read settings from the environment.
         environment = {"PATH": os.environ["PATH"], "GLIBC_TUNABLES": GLIBC_TUNABLES, **environment}
         with open(folder / "log", "wb") as log:
             self._child = subprocess.Popen(
-                ["valgrind", *options, *command],
+                # Also end the server if this program is killed.
+                ["setpriv", "--pdeathsig", "KILL", "valgrind", *options, *command],
                 cwd=folder,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                # Also end the server if this program is killed.
-                preexec_fn=lambda: ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL),
             )
 
     def __enter__(self):

@@ -4,7 +4,6 @@ import os
 import platform
 import re
 import tomllib
-from dataclasses import dataclass
 from pathlib import Path
 
 from callgrind import MeasurementError, run
@@ -13,20 +12,12 @@ from workloads import WORKLOADS
 PATH = Path(__file__).with_name("limits.toml")
 
 
-@dataclass(frozen=True)
-class Limit:
-    """The most that one request of a workload may cost."""
-
-    instructions: float
-    atomics: float
-
-
 def load():
-    """Returns the recorded platform, and the limit of each workload."""
+    """Returns the recorded platform, and for each workload the most of each event that one request may cost."""
     recorded = tomllib.loads(PATH.read_text())
     if recorded["limits"].keys() != WORKLOADS.keys():
         raise MeasurementError(f"{PATH.name} must have a limit for each of {', '.join(WORKLOADS)}, and no others")
-    return recorded["platform"], {name: Limit(**limit) for name, limit in recorded["limits"].items()}
+    return recorded["platform"], recorded["limits"]
 
 
 def current_platform():

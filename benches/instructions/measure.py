@@ -23,8 +23,8 @@ TIMER_STEP_MS = 10
 class Count:
     """The cost per request of a workload."""
 
-    instructions: float
-    atomics: float
+    # For each of the counted events.
+    costs: dict[str, float]
     requests: int
     profile: Profile
 
@@ -95,7 +95,7 @@ def count(workload, server, process, clients):
     process.wait_until_idle()
     process.start_counting()
     send(plan, process, clients)
-    if not workload.reads_from:
+    if workload.writes:
         # Otherwise a server could lower its count by deferring work.
         process.wait_until_idle()
         server.checkpoint(client)
@@ -103,8 +103,7 @@ def count(workload, server, process, clients):
     profile = process.take_profile()
 
     check_outcome(plan, client)
-    instructions, atomics = profile.totals()
-    return Count(instructions / plan.requests, atomics / plan.requests, plan.requests, profile)
+    return Count({event: total / plan.requests for event, total in profile.totals().items()}, plan.requests, profile)
 
 
 @contextmanager
@@ -127,12 +126,6 @@ def profile_of_startup(server, process, client):
     return process.take_profile()
 
 
-def totals_without_spinning(profile):
-    """Like `Profile.totals`. At startup, threads of sled spin on a lock for as long as the scheduler lets them."""
-    events = profile.by_function().values()
-    return [sum(cost for function, cost in costs.items() if "sled::lazy::" not in function) for costs in events]
-
-
 def count_replay(workload, server, name, folder):
     """Counts a start after a crash, less a start that has nothing to replay."""
     with running(server, name, folder, 1) as (process, clients):
@@ -147,9 +140,9 @@ def count_replay(workload, server, name, folder):
     with running(server, name, folder, 1, counts_startup=True) as (process, clients):
         profile = profile_of_startup(server, process, clients[0])
         check_outcome(plan, clients[0])
-    totals = zip(totals_without_spinning(profile), totals_without_spinning(without_replay))
-    instructions, atomics = ((total - fixed) / plan.requests for total, fixed in totals)
-    return Count(instructions, atomics, plan.requests, profile)
+    # At startup, threads of sled spin on a lock for as long as the scheduler lets them.
+    totals, fixed = (it.totals(excluded="sled::lazy::") for it in (profile, without_replay))
+    return Count({event: (totals[event] - fixed[event]) / plan.requests for event in totals}, plan.requests, profile)
 
 
 def measure(server, name):

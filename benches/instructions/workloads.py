@@ -11,6 +11,9 @@ from resp import Client, encode
 CONNECTIONS = 32
 JOBS_PER_STEP = 16
 JOBS = 960
+SESSIONS = 20_000
+# The fields of a hash that has about ten times the bytes of the simulated cache.
+LARGE_HASH = 80_000
 
 # The encoded requests that arrive together, for each connection.
 Step = list[list[bytes]]
@@ -31,14 +34,23 @@ class Workload:
     prepare: Callable[[Client], Plan]
     # The workload that writes the keys that this one reads.
     reads_from: str | None = None
+    # Whether its requests write, so that the count includes a checkpoint.
+    writes: bool = True
     # Whether to count the replay of the requests after a crash, instead of the requests.
     is_replayed: bool = False
 
 
-def commands(make_command, is_outcome_correct, pipeline=16, steps=60):
-    """Returns the `prepare` function for one kind of command. Every workload draws the same random numbers."""
+def commands(make_command, is_outcome_correct, pipeline=16, steps=60, fill=()):
+    """Returns the `prepare` function for one kind of command, which first sends the commands in `fill`. Every workload
+    draws the same random numbers."""
 
-    def prepare(_client):
+    def prepare(client):
+        for first in range(0, len(fill), 500):
+            client.send(fill[first : first + 500])
+            for _ in fill[first : first + 500]:
+                client.receive()
+        if fill:
+            client.call("SAVE")
         numbers = random.Random(1)
 
         def number():
@@ -78,6 +90,38 @@ def set_field(number):
 
 def add_member(number):
     return "ZADD", "z", number(), b"e:" + number()
+
+
+def get_session(number):
+    return "HGETALL", b"session:%d" % (int(number()) % SESSIONS)
+
+
+def change_field(number):
+    return "HSET", "h", b"e:%d" % (int(number()) % LARGE_HASH), b"%100s" % number()
+
+
+def sessions():
+    fields = "name", "twelve bytes", "email", "twenty bytes of text", "age", 42, "city", "Hamburg", "visits", 0
+    return [encode("HSET", b"session:%d" % index, *fields) for index in range(SESSIONS)]
+
+
+def large_hash():
+    def fields(first):
+        return [word for index in range(first, first + 100) for word in (b"e:%d" % index, b"%100d" % index)]
+
+    return [encode("HSET", "h", *fields(first)) for first in range(0, LARGE_HASH, 100)]
+
+
+def prepare_sidekiq(_client):
+    """Each connection pushes one job at a time, with the transaction of Sidekiq's client."""
+
+    def push(number):
+        job = '{"class":"InvoiceMailer","queue":"default","args":[%d],"retry":true,"jid":"%024d"}' % (number, number)
+        commands = ["MULTI"], ["SADD", "queues", "default"], ["LPUSH", "queue:default", job.ljust(250)], ["EXEC"]
+        return [encode(*command) for command in commands]
+
+    steps = [[push(step * CONNECTIONS + index) for index in range(CONNECTIONS)] for step in range(120)]
+    return Plan(steps, 120 * CONNECTIONS, lambda client: client.call("LLEN", "queue:default") == 120 * CONNECTIONS)
 
 
 def has_first_key(client, prefix=b"k:"):
@@ -155,14 +199,23 @@ def prepare_jobs(client):
 
 WORKLOADS = {
     "SET": Workload(commands(set_key, has_first_key)),
-    "GET": Workload(commands(get_key, has_first_key), reads_from="SET"),
+    "GET": Workload(commands(get_key, has_first_key), reads_from="SET", writes=False),
     "SET-alone": Workload(commands(set_key, has_first_key, pipeline=1, steps=120)),
-    "GET-alone": Workload(commands(get_key, has_first_key, pipeline=1, steps=120), reads_from="SET-alone"),
+    "GET-alone": Workload(
+        commands(get_key, has_first_key, pipeline=1, steps=120), reads_from="SET-alone", writes=False
+    ),
     "SET-NX": Workload(commands(take_lock, lambda client: has_first_key(client, b"o:"))),
     "INCR": Workload(commands(count_event, has_counted_all)),
     "LPUSH": Workload(commands(push_element, is_filled("LLEN", "l"))),
     "HSET": Workload(commands(set_field, is_filled("HLEN", "h"))),
     "ZADD": Workload(commands(add_member, is_filled("ZCARD", "z"))),
+    "HGETALL": Workload(
+        commands(get_session, lambda client: client.call("DBSIZE") == SESSIONS, steps=20, fill=sessions()), writes=False
+    ),
+    "HSET-large": Workload(
+        commands(change_field, lambda client: client.call("HLEN", "h") == LARGE_HASH, steps=30, fill=large_hash())
+    ),
+    "MULTI": Workload(prepare_sidekiq),
     "job": Workload(prepare_jobs),
     "job-replay": Workload(prepare_jobs, is_replayed=True),
 }

@@ -62,7 +62,7 @@ fn only_a_payload_that_is_small_once_decompressed_is_an_ordinary_write() {
         let mut encoder = Encoder::begin(Encoding::List);
         encoder.number(len);
         (0..len).for_each(|_| encoder.string(b"e"));
-        Vec::from(encoder.finish())
+        encoder.finish()
     };
     // An LZF string: one literal byte, and references that each repeat it 264 times.
     let compressed = |references: u32| {

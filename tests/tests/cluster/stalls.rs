@@ -38,13 +38,14 @@ fn stalled_replica_refuses_clients_while_others_serve() {
             let reply = asked.reply().escape_ascii().to_string();
             assert!(is_refused(&reply), "{reply}");
         }
-        for words in ["SCAN 0", "WATCH k", "DBSIZE"] {
-            let reply = cluster.wire(STALLED).say(words);
-            assert!(is_refused(&reply), "{words}: {reply}");
-        }
         for (words, code) in [("CHECKPOINT", "-ERR "), ("REPLICA REMOVE 9", "-UNCERTAIN ")] {
             let reply = cluster.wire(STALLED).say(words);
             assert!(reply.starts_with(code) && reply.contains("has been stalled"), "{words}: {reply}");
+        }
+        // The replica now knows of its stall. Until then, it may answer a read that needs no disk.
+        for words in ["SCAN 0", "WATCH k", "DBSIZE"] {
+            let reply = cluster.wire(STALLED).say(words);
+            assert!(is_refused(&reply), "{words}: {reply}");
         }
         let mut saver = cluster.wire(STALLED);
         assert!((0..200).any(|_| saver.say("BGSAVE").contains("already in progress")), "they pile up");

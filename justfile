@@ -65,6 +65,12 @@ sweep *ARGUMENTS:
     cargo build --release
     python3 benches/sweep "$@"
 
+# Time the subcommands and statements that read or write many keys, for example: just tools import.
+[positional-arguments]
+tools *ARGUMENTS:
+    cargo build --release
+    python3 benches/tools "$@"
+
 # Check the licenses and sources of dependencies against deny.toml. Requires cargo-deny.
 deny:
     cargo deny check licenses bans sources

@@ -6,30 +6,19 @@ Exits with status 1 if a row fails, which any error reply makes it do. The rows 
 import argparse
 import itertools
 import os
-import re
 import resource
-import shutil
-import subprocess
 import sys
-import time
-from pathlib import Path
 
 import report
 from connection import Failure
 from measure import Result, compare
 from rows import TABLE
-from servers import Setup, running
+from servers import Setup, program, running
 
 SIZES = {"small": 100_000, "large": 1_000_000}
 WORST_ROWS = 10
 
 Runs = list[tuple[Result, Result]]
-
-
-def program(text: str) -> Path:
-    if path := shutil.which(text):
-        return Path(path).absolute()
-    raise argparse.ArgumentTypeError(f"there is no program '{text}'")
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -62,25 +51,10 @@ def line(name: str, runs: Runs) -> str:
     return f"{name:48}{cpu:14,.1f}{cpu_ratio:12.2f}{wall_ratio:12.2f}{note}"
 
 
-def output(*command: str | Path) -> str:
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
-
-
-def facts(arguments: argparse.Namespace) -> dict[str, str]:
-    version = re.search(r"v=(\S+)", output(arguments.valkey, "--version"))
-    return {
-        "Commit": f"`{output('git', 'rev-parse', '--short=8', 'HEAD')}`",
-        "Cores": str(os.cpu_count()),
-        "Date": time.strftime("%F"),
-        "Rounds": str(arguments.rounds),
-        "Valkey": version[1] if version else "",
-    }
-
-
 def main() -> int:
     arguments = parse_arguments()
     setup = Setup(arguments.skink, arguments.valkey, SIZES[arguments.size], arguments.replicas)
-    recorded = facts(arguments) if arguments.save else {}
+    recorded = report.facts(arguments.valkey) | {"Rounds": str(arguments.rounds)} if arguments.save else {}
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     results: dict[str, Runs] = {}
     failures = 0

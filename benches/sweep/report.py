@@ -1,7 +1,11 @@
 """Keeps the results of full sweeps, and generates their page in the docs."""
 
 import json
+import os
+import re
 import statistics
+import subprocess
+import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -27,6 +31,20 @@ class Sweep:
 
     def mean(self, index: int) -> float:
         return statistics.geometric_mean(figures[index] for figures in self.rows.values())
+
+
+def output(*command: str | Path) -> str:
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+
+
+def facts(valkey: Path) -> dict[str, str]:
+    version = re.search(r"v=(\S+)", output(valkey, "--version"))
+    return {
+        "Commit": f"`{output('git', 'rev-parse', '--short=8', 'HEAD')}`",
+        "Cores": str(os.cpu_count()),
+        "Date": time.strftime("%F"),
+        "Valkey": version[1] if version else "",
+    }
 
 
 def path_of(column: str) -> Path:

@@ -1,6 +1,8 @@
 """Starts Skink and Valkey on loopback, alone or with two more replicas, with every write synced."""
 
+import argparse
 import contextlib
+import shutil
 import socket
 import ssl
 import subprocess
@@ -52,6 +54,13 @@ class Server:
             quiet = quiet + 1 if self.cpu() - before < 0.002 * len(self.processes) ** 1.5 else 0
 
 
+def program(text: str) -> Path:
+    """Parses an argument that names a program."""
+    if path := shutil.which(text):
+        return Path(path).absolute()
+    raise argparse.ArgumentTypeError(f"there is no program '{text}'")
+
+
 def call(port: int, *words: str) -> bytes:
     with contextlib.closing(Connection(port)) as connection:
         return connection.call(*words)
@@ -85,8 +94,16 @@ def await_leader(processes: Sequence[subprocess.Popen[bytes]], ports: Sequence[i
     raise Failure(f"{processes[0].args!r} did not start")
 
 
-def start_skink(stack: contextlib.ExitStack, setup: Setup, folder: Path, tls: ssl.SSLContext | None) -> Server:
-    ports = free_ports(2 * setup.replicas)
+def start_skink(
+    stack: contextlib.ExitStack,
+    setup: Setup,
+    folder: Path,
+    tls: ssl.SSLContext | None,
+    ports: Sequence[int] = (),
+    flags: Sequence[object] = (),
+) -> Server:
+    """Starts the replicas. `ports` has those for clients, and then as many for the replicas themselves."""
+    ports = ports or free_ports(2 * setup.replicas)
     ports, peers = ports[: setup.replicas], ports[setup.replicas :]
     members = ",".join(f"{number}=127.0.0.1:{peer}" for number, peer in enumerate(peers, 1))
     processes = []
@@ -96,12 +113,14 @@ def start_skink(stack: contextlib.ExitStack, setup: Setup, folder: Path, tls: ss
             command += ["--replica", str(number), "--peer-listen", f"127.0.0.1:{peer}", "--cluster", members]
         if tls:
             command += ["--tls-cert", folder / "certificate.pem", "--tls-key", folder / "key.pem"]
-        processes.append(start(stack, command))
+        processes.append(start(stack, [*command, *flags]))
     port = await_leader(processes, ports)
     return Server(processes, port, (port, tls) if tls else None)
 
 
-def start_valkey(stack: contextlib.ExitStack, setup: Setup, folder: Path, tls: ssl.SSLContext | None) -> Server:
+def start_valkey(
+    stack: contextlib.ExitStack, setup: Setup, folder: Path, tls: ssl.SSLContext | None, flags: Sequence[object] = ()
+) -> Server:
     tls_port, *ports = free_ports(setup.replicas + 1)
     settings = "--bind 127.0.0.1 --appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0"
     processes = []
@@ -114,7 +133,7 @@ def start_valkey(stack: contextlib.ExitStack, setup: Setup, folder: Path, tls: s
         elif tls:
             command += ["--tls-port", tls_port, "--tls-auth-clients", "no"]
             command += ["--tls-cert-file", folder / "certificate.pem", "--tls-key-file", folder / "key.pem"]
-        processes.append(start(stack, command))
+        processes.append(start(stack, [*command, *flags]))
     return Server(processes, await_leader(processes, ports), (tls_port, tls) if tls else None)
 
 

@@ -47,7 +47,7 @@ pub(crate) fn content_digest(key: Key<'_>, content: &Content<'_>, key_hash: u64)
 
 pub(crate) use backup_backed::{BackupBacked, backup_backed_len};
 pub(crate) use check::{
-    check_and_index, check_and_list_collections, check_image_against_records, check_image_file, check_open_file,
+    ImageCheck, check_and_examine, check_and_index, check_image_against_records, check_image_file, check_open_file,
     check_segment_file, covered_by_image, too_short,
 };
 pub(crate) use compaction::{CompactionStep, Replaced, compact};

@@ -16,7 +16,7 @@ use crate::directory::{Directory, Format, Stage, names, place};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::position::Instance;
-use crate::segment::{Place, check_image_against_records, check_image_file, check_segment_file};
+use crate::segment::{ImageCheck, Place, check_segment_file};
 use crate::wal::{self, LogFiles, LogOptions};
 use collections::Collections;
 use std::path::Path;
@@ -202,19 +202,18 @@ fn verify_checkpoint(
         report.backup_backed_files += usize::from(lazy_restore.is_some());
         let folder = lazy_restore.unwrap_or(folder);
         let path = folder.join(name);
-        let is_intact = note(readable(collections.add_file(id, cut, &path), &path), report)?.is_some();
+        let mut image = match manifest.images.contains(&id) {
+            true => ImageCheck::open(&place, id, &cut, &folder.join(Place::image_name(id, cut.generation))),
+            false => Ok(None),
+        };
+        let added = collections.add_file(id, cut, &path, image.as_mut().ok().and_then(Option::as_mut));
+        let is_intact = note(readable(added, &path), report)?.is_some();
         is_whole &= is_intact;
         report.segment_files += 1;
         report.segment_bytes += cut.length;
         progress(report.segment_bytes - before, total);
-        if manifest.images.contains(&id) {
-            let image = folder.join(Place::image_name(id, cut.generation));
-            let checked = match is_intact {
-                true => check_image_against_records(&place, id, &cut, &image, &path),
-                false => check_image_file(&place, id, cut.generation, &image),
-            };
-            note(checked, report)?;
-        }
+        // Damaged records say nothing about their image.
+        note(image.and_then(|image| image.filter(|_| is_intact).map_or(Ok(()), ImageCheck::finish)), report)?;
     }
     if is_whole {
         note(collections.check_trees(), report)?;

@@ -4,18 +4,18 @@
 //! The file is read rather than mapped, so an unreadable page yields an error instead of killing the process. Verified
 //! bytes are passed to a callback in order, which lets the caller copy exactly the data that was verified.
 
-use super::image::ImageBuilder;
+use super::image::{Image, ImageBuilder};
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
 use super::rebuild::{DISAGREES, OUTDATED};
 use super::totals::Contribution;
-use super::{Kind, Pointer, Record, SegmentCut, Totals};
+use super::{Pointer, Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
-use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId, Space, ValueType};
+use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId};
 use hashbrown::HashMap;
 use std::hash::RandomState;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Read size in bytes; longer records are read whole.
@@ -88,7 +88,7 @@ pub(crate) fn check_open_file(
     file: (&Path, Arc<dyn DiskFile>),
     checked: Checked<'_>,
 ) -> Result<(), Fault> {
-    newest_versions(place, id, cut, file, checked).map(drop)
+    newest_versions(place, id, cut, file, checked, None, |_| ()).map(drop)
 }
 
 /// Verifies a segment file like [`check_open_file`], and returns the contents of an index image that covers the cut.
@@ -98,51 +98,52 @@ pub(crate) fn check_and_index(
     cut: &SegmentCut,
     file: (&Path, Arc<dyn DiskFile>),
 ) -> Result<Vec<u8>, Fault> {
-    let entries = index_entries(place, id, cut, file)?;
+    let entries = index_entries(place, &newest_versions(place, id, cut, file, &mut |_| Ok(()), None, |_| ())?);
     Ok(ImageBuilder::of(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
 }
 
-/// Verifies a segment file, and returns the digest and the newest record of each key, in key order.
-fn index_entries(
-    place: &Place,
-    id: SegmentId,
-    cut: &SegmentCut,
-    file: (&Path, Arc<dyn DiskFile>),
-) -> Result<Vec<(u32, Pointer)>, Fault> {
-    let newest = newest_versions(place, id, cut, file, &mut |_| Ok(()))?;
-    let mut keys: Vec<(KeyBuf, Pointer)> = newest.into_iter().map(|(key, (pointer, ..))| (key, pointer)).collect();
+/// Returns the digest and the newest record of each key, in key order.
+fn index_entries<T>(place: &Place, newest: &Newest<T>) -> Vec<(u32, Pointer)> {
+    let mut keys = Vec::from_iter(newest.iter().map(|(key, (pointer, ..))| (key, *pointer)));
     keys.sort_unstable();
-    Ok(keys.into_iter().map(|(key, pointer)| (KeyHash::of(key.as_key(), place.seed).digest(), pointer)).collect())
+    keys.into_iter().map(|(key, pointer)| (KeyHash::of(key.as_key(), place.seed).digest(), pointer)).collect()
 }
 
-/// Verifies a segment file, and returns the offsets and keys of its live heads, nodes and anchors, in file order.
-pub(crate) fn check_and_list_collections(
+/// Verifies a segment file, and compares `image` with it. `examine` sees each record after it has been verified.
+/// Returns what that has found in the newest version of each key, with the record's offset, in file order.
+pub(crate) fn check_and_examine<T>(
     place: &Place,
     id: SegmentId,
     cut: &SegmentCut,
     path: &Path,
-) -> Result<Vec<(u64, KeyBuf)>, Fault> {
+    image: Option<&mut ImageCheck>,
+    examine: impl FnMut(&Record<'_>) -> Option<T>,
+) -> Result<Vec<(u64, T)>, Fault> {
     let file = place.environment.disk.open(path, Open::Read).map_err(Fault::io("opening", path))?;
-    let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()))?.into_iter();
-    let mut listed: Vec<_> =
-        newest.filter_map(|(key, (pointer, _, is_part))| is_part.then_some((pointer.offset(), key))).collect();
-    listed.sort_unstable();
-    Ok(listed)
+    let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()), image, examine)?.into_values();
+    let mut found = Vec::from_iter(newest.filter_map(|(pointer, _, found)| Some((pointer.offset(), found?))));
+    found.sort_unstable_by_key(|(offset, _)| *offset);
+    Ok(found)
 }
 
-/// Maps each key to its newest version: the pointer, the contribution to the totals, and whether it is part of a
-/// collection.
-type Newest = HashMap<KeyBuf, (Pointer, Contribution, bool), RandomState>;
+/// Maps each key to its newest version: the pointer, the contribution to the totals, and what the caller has found.
+type Newest<T> = HashMap<KeyBuf, (Pointer, Contribution, T), RandomState>;
+
+fn pointer_sum<T>(newest: &Newest<T>) -> u64 {
+    newest.values().fold(0, |sum, (pointer, ..)| sum.wrapping_add(pointer.to_bits()))
+}
 
 /// The one pass behind all checks of a segment file. It verifies the header page, each record and its link to the key's
 /// previous version, and then the totals and the sum of pointers in the cut.
-fn newest_versions(
+fn newest_versions<T: Default>(
     place: &Place,
     id: SegmentId,
     cut: &SegmentCut,
     (path, file): (&Path, Arc<dyn DiskFile>),
     checked: Checked<'_>,
-) -> Result<Newest, Fault> {
+    mut image: Option<&mut ImageCheck>,
+    mut examine: impl FnMut(&Record<'_>) -> T,
+) -> Result<Newest<T>, Fault> {
     let len = file.len().map_err(Fault::reading(path))?;
     if len < cut.length {
         return Err(too_short(path, len, cut.length));
@@ -150,9 +151,15 @@ fn newest_versions(
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
     check_header_page(place, id, cut, path, window.get(0, PAGE_LEN))?;
-    let (mut newest, mut totals) = (Newest::default(), Totals::default());
+    let (mut newest, mut totals) = (Newest::<T>::default(), Totals::default());
     let mut offset = PAGE_LEN as u64;
-    while offset < cut.length {
+    loop {
+        if let Some(image) = image.take_if(|image| image.covered.length == offset) {
+            image.compare(place, &newest, totals);
+        }
+        if offset >= cut.length {
+            break;
+        }
         let damaged = |what: &str| Fault::corrupt(path, offset, what);
         window.load(offset, RECORD_HEAD_LEN as u64, checked)?;
         let claimed = Record::claimed_len(|offset, len| window.get(offset, len), offset).map_err(damaged)?;
@@ -170,16 +177,14 @@ fn newest_versions(
         }
         let adds = Contribution::of(&record.head, hash);
         totals.replace(record.key.space, known.1, adds);
-        let is_part =
-            record.head.value_type != ValueType::String || matches!(record.key.space, Space::NODES | Space::ANCHORS);
-        *known = (record.pointer, adds, is_part && record.head.kind == Kind::Put);
+        *known = (record.pointer, adds, examine(&record));
         offset = record.end();
     }
     if offset != cut.length || totals != cut.totals {
         let what = format!("S3: records up to offset {offset} add up to {totals}, but the checkpoint has {cut}");
         return Err(Fault::corrupt(path, cut.length, what));
     }
-    if newest.values().fold(0_u64, |sum, (pointer, ..)| sum.wrapping_add(pointer.to_bits())) != cut.pointer_sum {
+    if pointer_sum(&newest) != cut.pointer_sum {
         return Err(Fault::corrupt(path, cut.length, OUTDATED));
     }
     checked(&window.bytes)?;
@@ -219,6 +224,38 @@ pub(crate) fn check_image_file(place: &Place, id: SegmentId, generation: Generat
     open_image(place, id, generation, path).map(drop)
 }
 
+/// An index image, which a pass over its segment file compares with the records once it has read those that it covers.
+pub(crate) struct ImageCheck {
+    path: PathBuf,
+    image: Image,
+    covered: SegmentCut,
+    agrees: bool,
+}
+
+impl ImageCheck {
+    /// Verifies an index image file. Returns `None` if it is missing or covers more than the cut, and so is never used.
+    pub(crate) fn open(place: &Place, id: SegmentId, cut: &SegmentCut, path: &Path) -> Result<Option<Self>, Fault> {
+        let usable = open_image(place, id, cut.generation, path)?.filter(|(covered, ..)| *covered <= cut.length);
+        Ok(usable.map(|(length, totals, image)| {
+            let covered = SegmentCut { length, totals, pointer_sum: image.pointer_sum(), ..*cut };
+            ImageCheck { path: path.into(), image, covered, agrees: false }
+        }))
+    }
+
+    fn compare<T>(&mut self, place: &Place, newest: &Newest<T>, totals: Totals) {
+        let mut entries = index_entries(place, newest).into_iter();
+        let digest_of = |pointer| entries.next().filter(|entry| entry.1 == pointer).map(|(digest, _)| digest);
+        self.agrees = (totals, pointer_sum(newest)) == (self.covered.totals, self.covered.pointer_sum)
+            && self.image.is_consistent(digest_of) == Ok(true)
+            && entries.next().is_none();
+    }
+
+    /// Fails unless the pass has found the image to be the index of the records.
+    pub(crate) fn finish(self) -> Result<(), Fault> {
+        if self.agrees { Ok(()) } else { Err(Fault::corrupt(&self.path, 0, DISAGREES)) }
+    }
+}
+
 /// Verifies an index image file, and that it is the index of the `segment` file's records. If those are corrupt, the
 /// image counts as corrupt too. An image that is missing or covers more than the cut is never used, and not an error.
 ///
@@ -231,19 +268,12 @@ pub(crate) fn check_image_against_records(
     path: &Path,
     segment: &Path,
 ) -> Result<(), Fault> {
-    let opened = open_image(place, id, cut.generation, path)?;
-    let Some((length, totals, image)) = opened.filter(|(covered, ..)| *covered <= cut.length) else { return Ok(()) };
-    let file = place.environment.disk.open(segment, Open::Read).map_err(Fault::io("opening", segment))?;
-    let covered = SegmentCut { length, totals, pointer_sum: image.pointer_sum(), ..*cut };
-    let agrees = match index_entries(place, id, &covered, (segment, file)) {
-        Err(Fault::Corrupt { .. }) => false,
-        entries => {
-            let mut entries = entries?.into_iter();
-            let digest_of = |pointer| entries.next().filter(|entry| entry.1 == pointer).map(|(digest, _)| digest);
-            image.is_consistent(digest_of) == Ok(true) && entries.next().is_none()
-        }
-    };
-    if agrees { Ok(()) } else { Err(Fault::corrupt(path, 0, DISAGREES)) }
+    let Some(mut image) = ImageCheck::open(place, id, cut, path)? else { return Ok(()) };
+    let covered = image.covered;
+    match check_and_examine(place, id, &covered, segment, Some(&mut image), |_| None::<()>) {
+        Ok(_) | Err(Fault::Corrupt { .. }) => image.finish(),
+        Err(fault) => Err(fault),
+    }
 }
 
 /// Verifies an index image file, and returns the length of the segment file that it covers, or `None` if it is missing.

@@ -1,15 +1,16 @@
 //! Verifies the collections of a checkpoint: each head's tree is whole, and every other node belongs to an orphan. An
 //! *orphan* is the tree of a deleted collection, and a tree's *anchor* is the record that names its key.
 //!
-//! Links lead from one segment to another, so the places of heads, anchors and nodes are noted while the files are
-//! verified. To bound that memory, the trees of a large checkpoint are divided among several passes over its files.
+//! A collection without nodes is checked while its file is verified. The links of the others lead from one segment to
+//! another, so the places of their heads, anchors and nodes are noted meanwhile. To bound that memory, the trees of a
+//! large checkpoint are divided among several passes over its files.
 
 use crate::command::{CheckError, Head, NodeId, Stored, TreeId, check_collection};
 use crate::directory::manifest::Manifest;
 use crate::env::Open;
 use crate::error::Fault;
-use crate::key::{Key, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, SegmentId, Space};
-use crate::segment::{Place, Record, SegmentCut, check_and_list_collections};
+use crate::key::{Key, KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, SegmentId, Space, ValueType};
+use crate::segment::{ImageCheck, Place, Record, SegmentCut, check_and_examine};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,16 @@ impl Noted {
     fn offset(&self) -> u64 {
         u64::from(self.unit) * RECORD_ALIGN
     }
+}
+
+/// What a record means for this pass, unless a later version of its key follows.
+enum Finding {
+    /// It is a head with nodes.
+    Head,
+    NodeOrAnchor {
+        digest: u32,
+    },
+    Defect(Box<Fault>),
 }
 
 struct File {
@@ -57,22 +68,20 @@ impl<'p> Collections<'p> {
     }
 
     /// Verifies a segment file and its collections without nodes, and notes the records of this pass's trees.
-    pub(super) fn add_file(&mut self, id: SegmentId, cut: SegmentCut, path: &Path) -> Result<(), Fault> {
+    pub(super) fn add_file(
+        &mut self,
+        id: SegmentId,
+        cut: SegmentCut,
+        path: &Path,
+        image: Option<&mut ImageCheck>,
+    ) -> Result<(), Fault> {
         let mut file = File { path: path.into(), cut, heads: Vec::new(), noted: Vec::new() };
-        let is_due = |tree: TreeId| KeyHash::of(tree.anchor(), self.place.seed).get() % self.passes == self.pass;
-        for (offset, key) in check_and_list_collections(self.place, id, &cut, path)? {
-            if key.space.is_database() {
-                match self.read(&file, offset, |_, stored| Ok(Head::of(stored).and_then(|head| head.tree)))? {
-                    Some(tree) if is_due(tree) => file.heads.push(offset),
-                    None if self.pass == 0 => self.check_head(&file, offset)?,
-                    _ => {}
-                }
-                continue;
-            }
-            let id = NodeId::of(key.as_key());
-            if is_due(id.ok_or_else(|| Fault::corrupt(path, offset, "invalid key of a node or anchor"))?.tree()) {
-                let digest = KeyHash::of(key.as_key(), self.place.seed).digest();
-                file.noted.push(Noted { digest, unit: (offset / RECORD_ALIGN) as u32, is_reached: Cell::new(false) });
+        for (offset, finding) in check_and_examine(self.place, id, &cut, path, image, |it| self.examine(path, it))? {
+            let unit = (offset / RECORD_ALIGN) as u32;
+            match finding {
+                Finding::Head => file.heads.push(offset),
+                Finding::NodeOrAnchor { digest } => file.noted.push(Noted { digest, unit, is_reached: false.into() }),
+                Finding::Defect(fault) => return Err(*fault),
             }
         }
         file.noted.sort_unstable_by_key(|noted| noted.digest);
@@ -81,11 +90,35 @@ impl<'p> Collections<'p> {
         Ok(())
     }
 
+    /// Examines a verified record of the file at `path`.
+    fn examine(&self, path: &Path, record: &Record<'_>) -> Option<Finding> {
+        let (key, offset, stored) = (record.key, record.offset(), record.stored_unverified()?);
+        let is_due = |tree: TreeId| KeyHash::of(tree.anchor(), self.place.seed).get() % self.passes == self.pass;
+        if stored.value_type == ValueType::String && !matches!(key.space, Space::NODES | Space::ANCHORS) {
+            return None;
+        }
+        let fault = if key.space.is_database() {
+            match Head::of(stored).and_then(|head| head.tree) {
+                Some(tree) => return is_due(tree).then_some(Finding::Head),
+                None if self.pass == 0 => self.check_head(path, offset, key, stored).err()?,
+                None => return None,
+            }
+        } else if let Some(id) = NodeId::of(key) {
+            let digest = KeyHash::of(key, self.place.seed).digest();
+            return is_due(id.tree()).then_some(Finding::NodeOrAnchor { digest });
+        } else {
+            Fault::corrupt(path, offset, "invalid key of a node or anchor")
+        };
+        Some(Finding::Defect(fault.into()))
+    }
+
     /// Checks the trees, once all files have been added. Fails at the first defect.
     pub(super) fn check_trees(mut self) -> Result<(), Fault> {
         loop {
             for file in self.files.values() {
-                file.heads.iter().try_for_each(|offset| self.check_head(file, *offset))?;
+                for &offset in &file.heads {
+                    self.read(file, offset, |key, stored| self.check_head(&file.path, offset, key, stored))?;
+                }
             }
             for file in self.files.values() {
                 let mut rest = file.noted.iter().filter(|noted| !noted.is_reached.get());
@@ -96,26 +129,24 @@ impl<'p> Collections<'p> {
                 return Ok(());
             }
             for (id, file) in std::mem::take(&mut self.files) {
-                self.add_file(id, file.cut, &file.path)?;
+                self.add_file(id, file.cut, &file.path, None)?;
             }
         }
     }
 
     /// Checks the collection whose head is at `offset`, and marks its nodes as reached. A node counts as missing when a
     /// second link leads to it.
-    fn check_head(&self, file: &File, offset: u64) -> Result<(), Fault> {
+    fn check_head(&self, path: &Path, offset: u64, key: Key<'_>, stored: Stored<'_>) -> Result<(), Fault> {
         let mut take = |id| {
             let found = self.find(id, |noted, stored| (!noted.is_reached.replace(true)).then(|| stored.to_versioned()));
             found.map(Option::flatten)
         };
-        self.read(file, offset, |key, stored| {
-            check_collection(key, stored, &mut take).map_err(|error| match error {
-                CheckError::Fault(fault) => fault,
-                CheckError::Defect(what) => {
-                    let (kind, name, database) = (stored.value_type.name(), key.name.escape_ascii(), key.space);
-                    Fault::corrupt(&file.path, offset, format!("the {kind} '{name}' in database {database}: {what}"))
-                }
-            })
+        check_collection(key, stored, &mut take).map_err(|error| match error {
+            CheckError::Fault(fault) => fault,
+            CheckError::Defect(what) => {
+                let (kind, name, database) = (stored.value_type.name(), key.name.escape_ascii(), key.space);
+                Fault::corrupt(path, offset, format!("the {kind} '{name}' in database {database}: {what}"))
+            }
         })
     }
 

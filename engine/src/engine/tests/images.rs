@@ -1,7 +1,9 @@
 //! Index images in checkpoints: how much startup must index, whatever happens between a cut and its checkpoint.
 
-use super::{get, put};
+use super::{context, get, put};
 use crate::backup::verify::verify;
+use crate::command::SetCommand;
+use crate::command::family::set::SetOperation;
 use crate::engine::{Cut, Engine, EngineOptions};
 use crate::env::sim::{SimDisk, environment};
 use crate::env::{Environment, Open};
@@ -232,5 +234,30 @@ fn refresh_merges_new_keys_in_order() {
             )
             .unwrap();
         assert_eq!(pointers.iter().map(|at| installed.follow(*at).unwrap().key.name).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn verification_opens_each_file_once() {
+    let (environment, disk, _) = environment(1, 64 << 20);
+    let mut one = One::open(&environment);
+    one.write(0..1000, 1);
+    for key in 0..10 {
+        let add = SetCommand::One { key: format!("set{key}").into(), operation: SetOperation::Add(vec!["a".into()]) };
+        one.writes += 1;
+        one.engine.store().execute(&add.into(), context(one.writes)).unwrap();
+    }
+    one.engine.checkpoint(&one.cut(), false).unwrap();
+    one.engine.backups().backup(Path::new("/backup")).unwrap();
+    let opened = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let noted = Arc::clone(&opened);
+    let disk = watched(disk, move |path, touch| {
+        noted.lock().unwrap().extend((touch == Touch::Open(Open::Read)).then(|| path.to_owned()));
+        Ok(())
+    });
+    assert!(verify(&Environment { disk, ..environment }, Path::new("/backup")).unwrap().is_clean());
+    let opened = opened.lock().unwrap();
+    for extension in ["seg", "idx"] {
+        assert_eq!(opened.iter().filter(|it| it.extension() == Some(extension.as_ref())).count(), 1, "{opened:?}");
     }
 }

@@ -33,6 +33,7 @@ pub use pager::Pager;
 pub use reply::Reply;
 pub use servers::{RedisUrl, ServerList, parse_database};
 
+use core::fmt::NumBuffer;
 use decode::{Decoder, ReplyLimits};
 use skink_commands::key::Space;
 use socket::{Probe, Socket};
@@ -159,10 +160,11 @@ impl Client {
         if std::mem::replace(&mut self.broken, true) {
             return Err(ClientError::Closed { address: self.address.clone() });
         }
-        let requests: Vec<Vec<u8>> = requests.map(|arguments| encode(&arguments)).collect();
+        let mut bytes = Vec::new();
+        let count = requests.inspect(|arguments| append_request(&mut bytes, arguments)).count();
         let stream = self.stream.get_mut();
-        stream.write_all(&requests.concat()).and_then(|()| stream.flush()).map_err(|source| self.lost(source))?;
-        let replies = requests.iter().map(|_| self.exchange(budget)).collect::<Result<_, _>>()?;
+        stream.write_all(&bytes).and_then(|()| stream.flush()).map_err(|source| self.lost(source))?;
+        let replies = (0..count).map(|_| self.exchange(budget)).collect::<Result<_, _>>()?;
         self.broken = false;
         Ok(replies)
     }
@@ -328,15 +330,24 @@ fn open(address: &str, timeout: Duration) -> Result<(TcpStream, SocketAddr), Cli
 
 /// Encodes a request as a RESP array of bulk strings.
 pub fn encode(arguments: &[&[u8]]) -> Vec<u8> {
-    let len: usize = arguments.iter().map(|argument| argument.len() + 32).sum();
-    let mut request = Vec::with_capacity(32 + len);
-    request.extend_from_slice(format!("*{}\r\n", arguments.len()).as_bytes());
-    for argument in arguments {
-        request.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
-        request.extend_from_slice(argument);
-        request.extend_from_slice(b"\r\n");
-    }
+    let mut request = Vec::new();
+    append_request(&mut request, arguments);
     request
+}
+
+fn append_request(bytes: &mut Vec<u8>, arguments: &[&[u8]]) {
+    bytes.reserve(32 + arguments.iter().map(|argument| argument.len() + 32).sum::<usize>());
+    let header = |bytes: &mut Vec<u8>, sigil, len: usize| {
+        bytes.push(sigil);
+        bytes.extend_from_slice(len.format_into(&mut NumBuffer::new()).as_bytes());
+        bytes.extend_from_slice(b"\r\n");
+    };
+    header(bytes, b'*', arguments.len());
+    for argument in arguments {
+        header(bytes, b'$', argument.len());
+        bytes.extend_from_slice(argument);
+        bytes.extend_from_slice(b"\r\n");
+    }
 }
 
 #[cfg(test)]

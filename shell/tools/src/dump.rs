@@ -12,6 +12,7 @@ mod formula;
 mod json;
 mod lines;
 pub mod pages;
+pub mod payload;
 mod rdb;
 mod reader;
 mod rebuild;

@@ -8,6 +8,7 @@
 
 mod abilities;
 mod assessment;
+mod dumped;
 mod filter;
 mod follow;
 mod gaps;
@@ -53,6 +54,8 @@ use writes::{Totals, Writes};
 const BATCH_RECORDS: usize = 2000;
 /// A batch ends with the record that brings its keys and values to this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
+/// The same for the first pass, whose batches do not keep their values.
+const CHECKED_BYTES: usize = 16 << 20;
 
 /// Why an import failed.
 #[derive(Debug, Error)]
@@ -227,7 +230,7 @@ fn check(
 ) -> Result<(u64, Libraries), Cause> {
     let bar = progress::bar("checking", Unit::Bytes, size);
     let (mut libraries, mut libraries_len) = (Libraries::new(), 0);
-    let size = decoder.read(input, &mut |chunk| {
+    let size = decoder.read(input, Values::Dropped, &mut |chunk| {
         libraries_len += chunk.libraries.values().map(Vec::len).sum::<usize>();
         if libraries_len > MAX_LIBRARIES_LEN {
             return Err(Cause::TooManyLibraries);
@@ -276,7 +279,7 @@ fn write(
             refusals.extend(libraries::load(target, libraries, existing)?);
         }
         refusals.into_iter().for_each(&mut refuse);
-        let read = decoder.read(input, &mut |chunk| {
+        let read = decoder.read(input, Values::Kept, &mut |chunk| {
             chunk.refusals.into_iter().for_each(&mut refuse);
             for (database, shard, batch) in portions(chunk.batches, targets) {
                 let target = targets.choose(shard);
@@ -307,6 +310,13 @@ enum Syntax {
     Rdb(RdbReader),
 }
 
+/// Whether the records of a pass have their strings and elements.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    Kept,
+    Dropped,
+}
+
 /// What is read between two round trips to the server.
 #[derive(Default)]
 struct Chunk {
@@ -323,7 +333,7 @@ struct Chunk {
 
 impl Chunk {
     /// Adds a record, a library or a refusal. Returns whether the chunk is now full.
-    fn add(&mut self, found: Found, place: Place, offset: u64) -> bool {
+    fn add(&mut self, found: Found, values: Values, place: Place, offset: u64) -> bool {
         (self.count, self.last_place, self.offset) = (self.count + 1, Some(place), offset);
         if let Found::Record(record) = &found {
             self.bytes += record.key.len() + record.value.weight();
@@ -333,11 +343,16 @@ impl Chunk {
             Found::Record(Record { key, value: Value::Library(source), .. }) => {
                 self.libraries.insert(String::from_utf8_lossy(&key).into(), source);
             }
-            Found::Record(record) => {
+            Found::Record(mut record) => {
+                match &mut record.value {
+                    _ if values == Values::Kept => {}
+                    Value::String(bytes) | Value::Library(bytes) => *bytes = Vec::new(),
+                    Value::Part(part) => part.elements = Vec::new(),
+                }
                 self.batches.entry(record.database.unwrap_or_default()).or_default().push((place, record));
             }
         }
-        self.count >= BATCH_RECORDS || self.bytes >= BATCH_BYTES
+        self.count >= BATCH_RECORDS || self.bytes >= if values == Values::Kept { BATCH_BYTES } else { CHECKED_BYTES }
     }
 }
 
@@ -348,7 +363,12 @@ impl Decoder {
     }
 
     /// Passes the whole input to `visit`, and returns its bytes.
-    fn read(&mut self, input: impl BufRead, visit: &mut dyn FnMut(Chunk) -> Result<(), Cause>) -> Result<u64, Cause> {
+    fn read(
+        &mut self,
+        input: impl BufRead,
+        values: Values,
+        visit: &mut dyn FnMut(Chunk) -> Result<(), Cause>,
+    ) -> Result<u64, Cause> {
         let mut chunk = Chunk::default();
         self.tally = Tally::default();
         let mut add = |found: Found, place, offset| {
@@ -365,7 +385,7 @@ impl Decoder {
                     return Ok(());
                 }
             }
-            if chunk.add(found, place, offset) { visit(std::mem::take(&mut chunk)) } else { Ok(()) }
+            if chunk.add(found, values, place, offset) { visit(std::mem::take(&mut chunk)) } else { Ok(()) }
         };
         let size = match &mut self.syntax {
             Syntax::Rdb(reader) => reader.read(input, &mut add)?,

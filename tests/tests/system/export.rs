@@ -11,7 +11,7 @@ mod selection;
 mod terminal;
 
 use skink_tests::cluster::wait_until;
-use skink_tests::{Server, Watchdog, binary};
+use skink_tests::{Server, Watchdog, Wire, binary};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
@@ -68,6 +68,15 @@ fn fill(server: &Server, value: &str) {
 fn query<T: redis::FromRedisValue>(server: &Server, line: &str) -> T {
     let mut command = redis::Cmd::new();
     command.arg(line.split(' ').collect::<Vec<_>>()).query(&mut server.connect()).unwrap()
+}
+
+/// Returns how often a server has run each command.
+fn calls<const N: usize>(mut wire: Wire, commands: [&str; N]) -> [usize; N] {
+    let statistics = String::from_utf8(wire.call(&[b"INFO", b"commandstats"])).unwrap();
+    commands.map(|name| {
+        let rest = statistics.split_once(&format!("cmdstat_{name}:calls="));
+        rest.map_or(0, |(_, rest)| rest.split(',').next().unwrap().parse().unwrap())
+    })
 }
 
 #[test]

@@ -7,6 +7,8 @@ use skink_protocol::redis::RESULT_TOO_LARGE;
 pub enum ErrorCode {
     /// `ERR`: the request is invalid, or exceeds a limit.
     Generic,
+    /// `BUSYKEY`: `RESTORE` has found that its key exists.
+    BusyKey,
     /// `CLUSTERDOWN`: the replica cannot reach a quorum, or no shard serves the slot.
     ClusterDown,
     /// `CONDITIONFAILED`: the `IF` of a statement does not hold.
@@ -46,6 +48,7 @@ impl ErrorCode {
     pub fn of(error: &str) -> ErrorCode {
         match error.split_once(' ').map_or(error, |(code, _)| code) {
             "ERR" => ErrorCode::Generic,
+            "BUSYKEY" => ErrorCode::BusyKey,
             "CLUSTERDOWN" => ErrorCode::ClusterDown,
             "CONDITIONFAILED" => ErrorCode::ConditionFailed,
             "CROSSSLOT" => ErrorCode::CrossSlot,

@@ -4,7 +4,7 @@ use super::elements::check_value_count;
 use super::row::{LIBRARY, Row};
 use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
-use serde_json::Value;
+use serde_json::value::RawValue;
 use skink_protocol::files::text::BYTE_ORDER_MARK;
 use std::fmt;
 use std::io::{self, Write};
@@ -17,9 +17,10 @@ const SHAPE: &str =
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Object {
+struct Object<'a> {
     key: String,
-    value: Value,
+    #[serde(borrow)]
+    value: &'a RawValue,
     #[serde(rename = "type")]
     value_type: Option<String>,
     part: Option<String>,
@@ -79,18 +80,21 @@ pub fn parse(line: &[u8]) -> Result<Row, String> {
     check_value_count(line)?;
     let line = std::str::from_utf8(line).map_err(|_| "the line is not UTF-8; save the file as UTF-8")?;
     let Object { key, value, value_type, part, expires_at_ms, base64, database, checksum } =
-        serde_json::from_str(line.trim_ascii_end()).map_err(|error| describe(&error))?;
+        serde_json::from_str(line.trim_ascii_end()).map_err(|error| describe(&error, 0))?;
     let [base64, database, checksum, value_type, part] =
         [base64, database.map(|number| number.to_string()), checksum, value_type, part].map(Option::unwrap_or_default);
-    let value = match (value, value_type.as_str()) {
-        (Value::String(text), _) => text,
+    let value = match (value.get(), value_type.as_str()) {
+        (json, _) if json.starts_with('"') => {
+            serde_json::from_str(json).map_err(|error| describe(&error, json.as_ptr().addr() - line.as_ptr().addr()))?
+        }
         (_, "" | "string") => return Err(format!("`value` is not a string, and `type` names no collection; {SHAPE}")),
-        (elements, _) => elements.to_string(),
+        (elements, _) => elements.into(),
     };
     Ok(Row { key, value, expires_at_ms, base64, database, checksum, value_type, part })
 }
 
-fn describe(error: &serde_json::Error) -> String {
+/// Describes an error in the JSON that begins `start` bytes into its line.
+fn describe(error: &serde_json::Error, start: usize) -> String {
     if error.is_eof() {
         return format!("the line ends inside a JSON object, which is truncated or spans several lines; {SHAPE}");
     }
@@ -98,7 +102,7 @@ fn describe(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let column = error.column();
     let what = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
-    format!("column {column}: {what}; {SHAPE}")
+    format!("column {}: {what}; {SHAPE}", start + column)
 }
 
 /// Writes a row and its line ending.

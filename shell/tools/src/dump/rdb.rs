@@ -5,14 +5,14 @@
 //! behind its entries, but records need them first. The entries therefore wait in a temporary file, and the groups of
 //! one stream, with their pending entries, are held in memory.
 
+use super::payload::{self, has_repetition};
 use super::{Element, Part, Parts, Place, ReadError, ReadOptions, Rebuild, Record, Value, check_lengths, owned};
-use skink_commands::command::family::hash::MAX_FIELD_EXPIRY_MS;
 use skink_commands::command::rdb::{self, EntryId, Event, Limits, ModuleType, Obstacle, Piece, RdbError};
 use skink_commands::command::{MAX_KEY_LEN, max_entry_len};
 use skink_commands::key::{Space, ValueType};
 use skink_protocol::library::{MAX_SOURCE_LEN, library_name};
 use skink_protocol::resp::MAX_ARGUMENTS;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use tempfile::SpooledTempFile;
 
@@ -187,7 +187,7 @@ struct Key {
     /// `None` for a string.
     parts: Option<Parts>,
     stream: Option<Box<Stream>>,
-    /// Only checks a stream's elements. The commands that it builds are dropped.
+    /// Checks a stream's elements.
     rebuild: Rebuild,
     /// Whether a part has been passed on.
     has_parts: bool,
@@ -202,17 +202,13 @@ impl Key {
                 self.parts = (value_type != ValueType::String).then(|| Parts::new(value_type));
                 self.stream = (value_type == ValueType::Stream).then(|| Box::new(Stream::new()));
             }
-            Piece::Element(bytes) if self.parts.is_some() => self.add_element(owned(&[bytes]), emit)?,
-            Piece::Element(bytes) if bytes.len() > self.max_value_len => self.refuse(Obstacle::TooLong),
-            Piece::Element(bytes) => self.record.value = Value::String(bytes.to_vec()),
-            Piece::Member(member, score) => {
-                self.add_element(vec![member.to_vec(), format!("{score:?}").into()], emit)?
-            }
-            Piece::Field { name, value, expires_at_ms } => {
-                let mut element = owned(&[name, value]);
-                element.extend((expires_at_ms != 0).then(|| text(expires_at_ms.min(MAX_FIELD_EXPIRY_MS))));
+            _ if self.parts.is_some()
+                && let Some(element) = payload::element(piece) =>
+            {
                 self.add_element(element, emit)?;
             }
+            Piece::Element(bytes) if bytes.len() > self.max_value_len => self.refuse(Obstacle::TooLong),
+            Piece::Element(bytes) => self.record.value = Value::String(bytes.to_vec()),
             // `XADD` has three more arguments.
             Piece::Entry(_, fields)
                 if fields.len() + 3 > MAX_ARGUMENTS
@@ -243,15 +239,12 @@ impl Key {
             return Ok(());
         }
         // The elements of the other types are valid in any order.
-        if part.value_type == ValueType::Stream && self.rebuild.add(b"", part.value_type, &part.elements).is_err() {
+        if part.value_type == ValueType::Stream && self.rebuild.check(part.value_type, &part.elements).is_err() {
             return Err(RdbError::Corrupt("a stream's groups are invalid").into());
         }
         // Finding every repetition would take memory for the whole collection.
-        if matches!(part.value_type, ValueType::Set | ValueType::SortedSet | ValueType::Hash) {
-            let names: HashSet<_> = part.elements.iter().map(|element| &element[0]).collect();
-            if names.len() < part.elements.len() {
-                return Err(RdbError::Corrupt("a member or field is repeated").into());
-            }
+        if has_repetition(part.value_type, &part.elements) {
+            return Err(RdbError::Corrupt("a member or field is repeated").into());
         }
         self.has_parts = true;
         emit(

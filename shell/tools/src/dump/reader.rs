@@ -186,7 +186,7 @@ impl<R: BufRead> Reader<R> {
             (Value::Part(part), Some((next, rebuild))) if next == id(part.value_type, part.number) => (part, rebuild),
             _ => return Err(MISSING_PART.into()),
         };
-        rebuild.add(b"", part.value_type, &part.elements)?;
+        rebuild.check(part.value_type, &part.elements)?;
         if part.is_last && !rebuild.is_complete(part.value_type) {
             return Err(r#"a stream's last element must be ["end", last id, entries added, highest deleted id]"#.into());
         }

@@ -36,6 +36,11 @@ pub fn field_expiry(element: &Element) -> Option<u64> {
     integer(element.get(2)?).filter(|at_ms| (1..=MAX_FIELD_EXPIRY_MS).contains(at_ms))
 }
 
+/// Parses the score of a sorted set's element.
+pub fn score(text: &[u8]) -> Option<f64> {
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|score: &f64| !score.is_nan())
+}
+
 /// What the elements so far mean for the next ones. Only streams have any such state.
 #[derive(Default)]
 pub struct Rebuild {
@@ -57,37 +62,53 @@ impl Rebuild {
     /// Says which element is invalid, and why.
     pub fn add(&mut self, key: &[u8], value_type: ValueType, elements: &[Element]) -> Result<Vec<Request>, String> {
         let TypeInfo { element: shape, add_command, .. } = *value_type.info();
+        let mut several = self.accept(key, value_type, elements)?;
+        if shape == ElementShape::Entry {
+            return Ok(several);
+        }
+        let mut single = owned(&[add_command.as_bytes(), key]);
+        for element in elements {
+            match (shape, element.as_slice()) {
+                (ElementShape::Field, [field, value, at_ms]) => {
+                    single.extend([field.clone(), value.clone()]);
+                    several.push(owned(&[b"HPEXPIREAT", key, at_ms, b"FIELDS", b"1", field]));
+                }
+                (ElementShape::ScoredMember, [member, text]) => {
+                    single.extend([format!("{:?}", score(text).expect("it was accepted")).into(), member.clone()]);
+                }
+                _ => single.extend_from_slice(element),
+            }
+        }
+        several.insert(0, single);
+        Ok(several)
+    }
+
+    /// Checks the next elements, in place of [`Rebuild::add`].
+    ///
+    /// # Errors
+    /// Says which element is invalid, and why.
+    pub fn check(&mut self, value_type: ValueType, elements: &[Element]) -> Result<(), String> {
+        self.accept(b"", value_type, elements).map(drop)
+    }
+
+    /// Checks the next elements. For a stream, that yields its commands.
+    fn accept(&mut self, key: &[u8], value_type: ValueType, elements: &[Element]) -> Result<Vec<Request>, String> {
+        let (shape, mut requests) = (value_type.info().element, Vec::new());
+        let invalid = elements.iter().position(|element| match (shape, element.as_slice()) {
+            (ElementShape::Value | ElementShape::Member, [_]) | (ElementShape::Field, [_, _]) => false,
+            (ElementShape::Field, [_, _, _]) => field_expiry(element).is_none(),
+            (ElementShape::ScoredMember, [_, text]) => score(text).is_none(),
+            (ElementShape::Entry, _) => self.add_to_stream(key, element, &mut requests).is_none(),
+            _ => true,
+        });
+        let Some(index) = invalid else { return Ok(requests) };
         let expected = match shape {
             ElementShape::Value | ElementShape::Member => "a string",
             ElementShape::Field => "a field, a value and optionally an expiry in milliseconds since 1970",
             ElementShape::ScoredMember => "a member and a score",
             ElementShape::Entry => "a valid part of a stream, in the order of an export",
         };
-        let mut single = owned(&[add_command.as_bytes(), key]);
-        let mut several = Vec::new();
-        for (number, element) in (1_u64..).zip(elements) {
-            let invalid = || format!("element {number} of the {} must be {expected}", value_type.name());
-            match (shape, element.as_slice()) {
-                (ElementShape::Value | ElementShape::Member, [_]) | (ElementShape::Field, [_, _]) => {
-                    single.extend_from_slice(element)
-                }
-                (ElementShape::Field, [field, value, at_ms]) => {
-                    field_expiry(element).ok_or_else(invalid)?;
-                    single.extend([field.clone(), value.clone()]);
-                    several.push(owned(&[b"HPEXPIREAT", key, at_ms, b"FIELDS", b"1", field]));
-                }
-                (ElementShape::ScoredMember, [member, score]) => {
-                    let score = String::from_utf8_lossy(score).parse::<f64>().ok().filter(|score| !score.is_nan());
-                    single.extend([format!("{:?}", score.ok_or_else(invalid)?).into(), member.clone()]);
-                }
-                (ElementShape::Entry, _) => self.add_to_stream(key, element, &mut several).ok_or_else(invalid)?,
-                _ => return Err(invalid()),
-            }
-        }
-        if shape != ElementShape::Entry {
-            several.insert(0, single);
-        }
-        Ok(several)
+        Err(format!("element {} of the {} must be {expected}", index + 1, value_type.name()))
     }
 
     /// Returns whether the collection may end here.

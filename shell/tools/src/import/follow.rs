@@ -284,7 +284,8 @@ impl Follower {
             while let Some(mut names) = self.migration.source().keyspace().scan(&mut scan)? {
                 let scanned = names.len() as u64;
                 names.retain(|name| self.migration.filter().selects(name));
-                let infos = self.describe(&names)?;
+                let infos = self.migration.source().describe_with_payloads(&names)?;
+                let infos = self.examine(infos)?;
                 if pass == Pass::Copy {
                     self.copy(database, &infos)?;
                 }
@@ -380,11 +381,17 @@ impl Follower {
         self.mark_differences(&[], infos)
     }
 
-    /// Describes those of the keys that the source has, and remembers the streams among them.
+    /// Describes those of the keys that the source has.
     fn describe(&mut self, names: &[Vec<u8>]) -> Result<Vec<KeyInfo>, Cause> {
+        let infos = self.migration.source().keyspace().describe(names)?;
+        self.examine(infos)
+    }
+
+    /// Corrects the source's descriptions, and remembers the streams among them.
+    fn examine(&mut self, described: Vec<KeyInfo>) -> Result<Vec<KeyInfo>, Cause> {
         let mut source = self.migration.source().keyspace();
         let mut infos = Vec::new();
-        for mut info in source.describe(names)? {
+        for mut info in described {
             // An overlong key is described without being looked up.
             if info.key.len() > MAX_KEY_LEN && source.request(&[b"TYPE", &info.key])?.to_string() == "none" {
                 continue;

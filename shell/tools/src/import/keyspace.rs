@@ -2,7 +2,9 @@
 //!
 //! `scan` lists keys, and `describe` finds their types and sizes. `read_small` reads many small keys at a time. `read`
 //! reads any other key, and any for which that fails, on its own and in pages; only that path explains an error.
+//! `describe_with_payloads` gets the values of tiny keys along with their descriptions, for the next `read_small`.
 
+use super::dumped;
 use super::libraries::{self, Libraries};
 use super::writers::{WriterDetector, ask_info};
 use crate::client::info::Info;
@@ -11,6 +13,7 @@ use crate::dump::pages::PageError::{self, Refused, Unexpected, Unsupported};
 use crate::dump::{Part, Rebuild, Value, check_lengths, pages};
 use skink_commands::command::{MAX_KEY_LEN, MAX_REPLY_LEN, max_member_len};
 use skink_commands::key::{Paging, ValueType};
+use std::cell::Cell;
 use std::time::SystemTime;
 
 /// About this many bytes of small keys are read together.
@@ -25,7 +28,13 @@ const REPLY_BYTES: usize = 16 << 20;
 /// With `COUNT 1`, a scan still returns a whole bucket of a hash table, which can have this many elements in Valkey.
 const BUCKET_LEN: usize = 24;
 /// Requests of this many bytes fit in the socket's buffers, even if the server waits for its replies to be read.
-const REQUEST_BYTES: usize = 64 << 10;
+const REQUEST_BYTES: u64 = 64 << 10;
+/// Redis does not wait for that, but queues its replies.
+const SOURCE_REQUEST_BYTES: u64 = 1 << 20;
+/// The keys in a page of a scan: as many as have these bytes, judging by the page before, but within these limits.
+const SCAN_BYTES: usize = 256 << 10;
+const MIN_SCAN_COUNT: usize = 1000;
+const MAX_SCAN_COUNT: usize = 4000;
 const EXPIRING_MEMBERS: &str =
     "the set has members that expire, which Skink lacks; --accept lost-expiries copies it without their expiry times";
 
@@ -35,6 +44,8 @@ pub struct KeyInfo {
     pub expires_at_ms: Option<u64>,
     /// The error says why the key cannot be copied.
     pub shape: Result<Shape, String>,
+    /// The source's `DUMP` of a small key, until it is first read there.
+    payload: Cell<Option<Vec<u8>>>,
 }
 
 /// The type and size of a value.
@@ -70,6 +81,8 @@ pub struct Scan {
     /// `None` at the end.
     cursor: Option<u64>,
     pages_left: u64,
+    /// The number of keys to ask for.
+    count: usize,
     /// Longer keys are truncated to this many bytes.
     key_len: usize,
 }
@@ -77,7 +90,8 @@ pub struct Scan {
 impl Scan {
     /// Starts the scan of a database with about `size` keys.
     pub fn new(size: u64) -> Scan {
-        Scan { cursor: Some(0), pages_left: size.saturating_add(pages::SPARE_PAGES), key_len: MAX_KEY_LEN + 1 }
+        let pages_left = size.saturating_add(pages::SPARE_PAGES);
+        Scan { cursor: Some(0), pages_left, count: MIN_SCAN_COUNT, key_len: MAX_KEY_LEN + 1 }
     }
 
     /// Starts a scan that does not truncate overlong keys.
@@ -97,6 +111,8 @@ pub struct Keyspace<'a> {
     pub checks_member_expiry: bool,
     /// This is added to the server's time and to its expiry times, to express them by the destination's clock.
     pub shift_ms: i64,
+    /// Whether this is the source, which is Redis, and whose values the payloads of [`KeyInfo`] have.
+    pub is_source: bool,
     /// For the source: what detects other clients that write to it during the import, and the number of this database.
     pub detector: Option<(&'a mut WriterDetector, u32)>,
 }
@@ -104,8 +120,16 @@ pub struct Keyspace<'a> {
 impl<'a> Keyspace<'a> {
     /// Returns a reader that looks neither for writers nor for elements that expire.
     pub fn of(client: &'a mut Client, max_value_len: usize) -> Keyspace<'a> {
-        let (has_field_expiry, checks_member_expiry) = (false, false);
-        Keyspace { client, max_value_len, has_field_expiry, checks_member_expiry, shift_ms: 0, detector: None }
+        let (has_field_expiry, checks_member_expiry, is_source) = (false, false, false);
+        Keyspace {
+            client,
+            max_value_len,
+            has_field_expiry,
+            checks_member_expiry,
+            is_source,
+            shift_ms: 0,
+            detector: None,
+        }
     }
 }
 
@@ -126,7 +150,7 @@ impl Keyspace<'_> {
         let mut budget = self.budget(1);
         let mut all = Vec::new();
         let len = |request: &Vec<&[u8]>| request.iter().map(|word| word.len() as u64 + 10).sum();
-        for group in groups(&requests, REQUEST_BYTES as u64, len) {
+        for group in groups(&requests, if self.is_source { SOURCE_REQUEST_BYTES } else { REQUEST_BYTES }, len) {
             let sent = group.iter().filter(|request| !request.is_empty()).cloned();
             let mut replies = self.client.pipeline_within(sent, &mut budget)?.into_iter();
             for request in group {
@@ -223,17 +247,58 @@ impl Keyspace<'_> {
         let Some(cursor) = scan.cursor else { return Ok(None) };
         scan.pages_left = scan.pages_left.checked_sub(1).ok_or(Unexpected)?;
         let budget = Budget { string: scan.key_len, total: REPLY_BYTES + MAX_REPLY_LEN };
-        let reply = self.request_within(&[b"SCAN", cursor.to_string().as_bytes(), b"COUNT", b"1000"], budget)?;
+        let (position, count) = (cursor.to_string(), scan.count.to_string());
+        let reply = self.request_within(&[b"SCAN", position.as_bytes(), b"COUNT", count.as_bytes()], budget)?;
         let Some([next, keys]) = reply.items() else { return Err(Unexpected) };
         let next = next.number().filter(|next| *next == 0 || *next != cursor).ok_or(Unexpected)?;
         scan.cursor = (next != 0).then_some(next);
-        Ok(Some(elements_of(ValueType::List, keys).ok_or(Unexpected)?.into_iter().flatten().collect()))
+        let keys = Vec::from_iter(elements_of(ValueType::List, keys).ok_or(Unexpected)?.into_iter().flatten());
+        let fitting = SCAN_BYTES * keys.len() / keys.iter().map(Vec::len).sum::<usize>().max(1);
+        scan.count = fitting.clamp(MIN_SCAN_COUNT, MAX_SCAN_COUNT);
+        Ok(Some(keys))
+    }
+
+    /// Like [`Keyspace::describe`], for keys that are about to be read. It tries `DUMP` while `may_dump` is set, and
+    /// clears that if the server refuses every one.
+    pub fn describe_with_payloads(&mut self, keys: &[Vec<u8>], may_dump: &mut bool) -> Result<Vec<KeyInfo>, PageError> {
+        let asked = keys.iter().map(|key| match *may_dump && is_whole(key) {
+            true => vec![b"MEMORY".as_slice(), b"USAGE", key],
+            false => vec![],
+        });
+        let usages = self.pipeline(asked)?;
+        let requests = keys.iter().zip(&usages).flat_map(|(key, usage)| match unsigned(usage) {
+            Some(..=dumped::MAX_USAGE) => [vec![b"DUMP".as_slice(), key], vec![b"PEXPIRETIME", key]],
+            _ => Default::default(),
+        });
+        let mut replies = self.pipeline(requests)?;
+        let is_refused = usages.iter().chain(&replies).any(|reply| matches!(reply, Reply::Error(_)));
+        let (mut infos, mut others) = (Vec::new(), Vec::new());
+        for (key, replies) in keys.iter().zip(replies.as_chunks_mut().0) {
+            if let [Reply::Bulk(payload), expiry @ Reply::Integer(-1..)] = replies
+                && let Some((value_type, count, bytes)) = dumped::measure(payload)
+            {
+                let size = if value_type == ValueType::String { bytes } else { count };
+                let info = self.key_info(key, expiry, self.shape(value_type, size, Some(bytes)));
+                // No known encoding has the expiries of a set's members, so those must be asked for.
+                let is_complete = !(value_type == ValueType::Set && self.checks_member_expiry);
+                info.payload.set(info.small().filter(|_| is_complete).map(|_| std::mem::take(payload)));
+                infos.push(info);
+            } else {
+                others.push(key.clone());
+            }
+        }
+        *may_dump &= !(is_refused && infos.is_empty());
+        infos.extend(self.describe(&others)?);
+        Ok(infos)
     }
 
     /// Describes those of the keys that exist.
     pub fn describe(&mut self, keys: &[Vec<u8>]) -> Result<Vec<KeyInfo>, PageError> {
-        // A truncated key may have another server's slot.
-        let is_whole = |key: &[u8]| key.len() <= MAX_KEY_LEN;
+        self.describe_as(keys, true)
+    }
+
+    /// Like [`Keyspace::describe`]. Unless it `weighs` collections, their bytes are a guess.
+    pub fn describe_as(&mut self, keys: &[Vec<u8>], weighs: bool) -> Result<Vec<KeyInfo>, PageError> {
         let requests = keys.iter().map(|key| if is_whole(key) { vec![b"TYPE".as_slice(), key] } else { vec![] });
         let types = self.pipeline(requests)?;
         let requests = keys.iter().zip(&types).flat_map(|(key, name)| -> [Vec<&[u8]>; 3] {
@@ -241,7 +306,7 @@ impl Keyspace<'_> {
             match value_type(name).map(|it| (it, vec![it.info().size_command.as_bytes(), key])) {
                 None if !is_whole(key) => Default::default(),
                 None => [expiry, vec![], vec![]],
-                Some((ValueType::String, size)) => [expiry, size, vec![]],
+                Some((value_type, size)) if value_type == ValueType::String || !weighs => [expiry, size, vec![]],
                 Some((_, size)) => [expiry, size, vec![b"MEMORY", b"USAGE", key]],
             }
         });
@@ -262,10 +327,14 @@ impl Keyspace<'_> {
             } else {
                 Err(format!("Skink lacks the type {name}"))
             };
-            let expires_at_ms = unsigned(expiry).map(|at_ms| self.shifted(at_ms));
-            infos.push(KeyInfo { key: key.clone(), expires_at_ms, shape });
+            infos.push(self.key_info(key, expiry, shape));
         }
         Ok(infos)
+    }
+
+    fn key_info(&self, key: &[u8], expiry: &Reply, shape: Result<Shape, String>) -> KeyInfo {
+        let expires_at_ms = unsigned(expiry).map(|at_ms| self.shifted(at_ms));
+        KeyInfo { key: key.into(), expires_at_ms, shape, payload: Cell::new(None) }
     }
 
     fn shape(&self, value_type: ValueType, size: u64, memory_usage: Option<u64>) -> Result<Shape, String> {
@@ -279,6 +348,19 @@ impl Keyspace<'_> {
 
     /// Returns the whole value of each key, or `None` if it needs [`Keyspace::read`].
     pub fn read_small(&mut self, infos: &[KeyInfo]) -> Result<Vec<Option<Value>>, PageError> {
+        let expiry = |at_ms| if self.has_field_expiry { self.shifted(at_ms) } else { 0 };
+        let decode = |info: &KeyInfo| {
+            let value = dumped::decode(&self.is_source.then(|| info.payload.take())??, expiry)?;
+            self.check(&value, &mut Rebuild::default()).ok().map(|()| value)
+        };
+        let values = Vec::from_iter(infos.iter().map(decode));
+        let others = Vec::from_iter(infos.iter().zip(&values).filter(|it| it.1.is_none()).map(|(info, _)| info));
+        let mut others = self.ask_small(&others)?.into_iter();
+        Ok(values.into_iter().map(|value| value.or_else(|| others.next()?)).collect())
+    }
+
+    /// Does [`Keyspace::read_small`] with the commands of each type.
+    fn ask_small(&mut self, infos: &[&KeyInfo]) -> Result<Vec<Option<Value>>, PageError> {
         let count = SMALL_LEN.to_string();
         let requests = infos.iter().map(|info| -> Vec<&[u8]> {
             match info.small().map(|shape| shape.value_type) {
@@ -307,8 +389,8 @@ impl Keyspace<'_> {
             };
             self.check(&value, &mut Rebuild::default()).ok().map(|()| value)
         };
-        let mut values: Vec<_> = infos.iter().zip(replies).map(decode).collect();
-        let checks = self.read_expiries(infos.iter().zip(values.iter_mut().map(Option::as_mut)))?;
+        let mut values: Vec<_> = infos.iter().copied().zip(replies).map(decode).collect();
+        let checks = self.read_expiries(infos.iter().copied().zip(values.iter_mut().map(Option::as_mut)))?;
         Ok(values.into_iter().zip(checks).map(|(value, check)| check.ok().and(value)).collect())
     }
 
@@ -359,7 +441,7 @@ impl Keyspace<'_> {
             Value::Part(part) if part.elements.is_empty() => Err(Unexpected),
             Value::Part(Part { value_type, elements, .. }) => {
                 check_lengths(*value_type, elements, self.max_value_len).map_err(|_| Unsupported(self.too_long()))?;
-                rebuild.add(b"", *value_type, elements).map(drop).map_err(|_| Unexpected)
+                rebuild.check(*value_type, elements).map_err(|_| Unexpected)
             }
         }
     }
@@ -403,6 +485,11 @@ impl Keyspace<'_> {
         });
         Ok(results.collect())
     }
+}
+
+/// Returns whether a scan has not truncated a key. If it has, the rest may have another server's slot.
+fn is_whole(key: &[u8]) -> bool {
+    key.len() <= MAX_KEY_LEN
 }
 
 /// Fails unless a reply to `SPEXPIRETIME` says of each member that it exists and does not expire.

@@ -377,7 +377,7 @@ impl Migration {
                 while let Some(mut keys) = source.keyspace().scan(&mut scan)? {
                     let scanned = keys.len();
                     keys.retain(|key| self.filter.selects(key));
-                    let infos = source.keyspace().describe(&keys)?;
+                    let infos = source.keyspace().describe_as(&keys, reads_sets)?;
                     assessment.add_keys(database, &infos, scanned - keys.len());
                     if reads_sets && let Some(key) = source.keyspace().find_expiring_set(infos)? {
                         assessment.add_expiring_set(database, &key);
@@ -577,7 +577,7 @@ impl Migration {
 
     /// Copies or compares keys of the source's current shard and database.
     fn visit(&mut self, pass: Pass, from: u32, keys: &[Vec<u8>]) -> Result<(), Failure> {
-        let infos = self.sources.current().keyspace().describe(keys)?;
+        let infos = self.sources.current().describe_with_payloads(keys)?;
         for (shard, infos) in self.targets.partition(infos, |info| &info.key) {
             self.targets.choose(shard);
             for infos in groups(&infos, GROUP_BYTES, KeyInfo::small_bytes) {
@@ -624,7 +624,8 @@ impl Migration {
         }
         let mut failed = Vec::new();
         for info in others {
-            match self.retry(|this| this.copy_key(info)) {
+            let mut is_repeated = false;
+            match self.retry(|this| this.copy_key(info, std::mem::replace(&mut is_repeated, true))) {
                 Err(Failure::Source(error)) if concerns_key(&error) => failed.push((info, error.into())),
                 Err(failure) if is_rejection(&failure) => failed.push((info, failure)),
                 copied => copied?,
@@ -634,10 +635,12 @@ impl Migration {
     }
 
     /// Copies one key in pages. It joins their elements into larger parts, which it sorts if the key has no order.
-    fn copy_key(&mut self, info: &KeyInfo) -> Result<(), Failure> {
+    fn copy_key(&mut self, info: &KeyInfo, is_repeated: bool) -> Result<(), Failure> {
         let is_unordered = info.is_unordered();
         let limit = if is_unordered { SORTED_BYTES } else { BATCH_BYTES };
         let mut writes = Writes::new(Existing::Replace);
+        // The key may have become small since an attempt that has left a staging key.
+        writes.stages_all = is_repeated;
         let mut held = Vec::new();
         let mut bytes = 0;
         let mut number = 0;

@@ -5,7 +5,7 @@
 use super::abilities::Abilities;
 use super::gaps::Gap;
 use super::hazards::{Hazard, Lookout};
-use super::keyspace::{Keyspace, concerns_request};
+use super::keyspace::{KeyInfo, Keyspace, unsigned};
 use super::replica::Link;
 use super::routed::{Routed, confirm};
 use super::sentinel::{Sentinel, is_sentinel};
@@ -24,6 +24,9 @@ use skink_commands::key::slot::Slot;
 use std::collections::BTreeMap;
 use std::error::Error;
 
+/// The sizes of this many databases are asked for together: the usual 16, and one to find that there are no more.
+const DATABASES_AT_ONCE: usize = 17;
+
 /// A connection to the source. Only reads are sent on it.
 pub struct Source {
     connector: Connector,
@@ -34,6 +37,8 @@ pub struct Source {
     shift_ms: i64,
     max_value_len: usize,
     abilities: Abilities,
+    /// Whether `DUMP` is still worth trying.
+    may_dump: bool,
     accepted: Vec<Risk>,
     /// A replica's link to its master. `None` for a master.
     link: Option<Link>,
@@ -106,6 +111,7 @@ impl Source {
             shift_ms: 0,
             max_value_len,
             abilities: Abilities::default(),
+            may_dump: true,
             accepted: arguments.accept.clone(),
             link: None,
             only,
@@ -226,8 +232,17 @@ impl Source {
             has_field_expiry: self.abilities.reads_field_expiry,
             checks_member_expiry: self.abilities.reads_member_expiry && !self.accepted.contains(&Risk::LostExpiries),
             shift_ms: self.shift_ms,
+            is_source: true,
             detector: (!self.is_in_use).then_some((&mut self.detector, self.selected)),
         }
+    }
+
+    /// Describes keys that are about to be read.
+    pub fn describe_with_payloads(&mut self, keys: &[Vec<u8>]) -> Result<Vec<KeyInfo>, PageError> {
+        let mut may_dump = self.may_dump;
+        let infos = self.keyspace().describe_with_payloads(keys, &mut may_dump);
+        self.may_dump = may_dump;
+        infos
     }
 
     /// Returns the source's time in milliseconds since the Unix epoch.
@@ -246,36 +261,55 @@ impl Source {
     /// Returns the number of keys in each database to copy, except the empty ones.
     pub fn sizes(&mut self) -> Result<BTreeMap<u32, u64>, PageError> {
         let mut sizes = BTreeMap::new();
-        for database in self.only.map_or(0..=MAX_DATABASES, |only| only..=only) {
-            match self.select(database) {
-                // Any error may mean that there are no more databases, unless the source has listed one. If it
-                // can list none and hides the command, there is no telling.
-                Err(Refused(text))
-                    if self.only.is_none()
-                        && ErrorCode::of(&text) == ErrorCode::Generic
-                        && (!self.detector.info().is_empty()
-                            || GenericError::of(&text) != Some(GenericError::UnknownCommand))
-                        && self.detector.info().databases().all(|listed| listed < database) =>
-                {
-                    return Ok(sizes);
+        let mut databases = self.only.map_or(0..=MAX_DATABASES, |only| only..=only);
+        while !databases.is_empty() {
+            let some = Vec::from_iter(databases.by_ref().take(DATABASES_AT_ONCE));
+            for (database, replies) in some.iter().copied().zip(self.ask_sizes(&some)?.as_chunks().0) {
+                let size = match replies {
+                    // Any error may mean that there are no more databases, unless the source has listed one. If it
+                    // can list none and hides the command, there is no telling.
+                    [Reply::Error(text), _]
+                        if self.only.is_none()
+                            && ErrorCode::of(text) == ErrorCode::Generic
+                            && (!self.detector.info().is_empty()
+                                || GenericError::of(text) != Some(GenericError::UnknownCommand))
+                            && self.detector.info().databases().all(|listed| listed < database) =>
+                    {
+                        return Ok(sizes);
+                    }
+                    [Reply::Error(text), _] => {
+                        return Err(Refused(format!(
+                            "it answered SELECT {database} with: {text}. Allow that, or end its URL with the number of \
+                             one database to copy, such as /0"
+                        )));
+                    }
+                    [_, Reply::Error(text)] => return Err(Refused(text.clone())),
+                    [_, size] => unsigned(size).ok_or(Unexpected)?,
+                };
+                if !self.is_in_use {
+                    self.detector.check_size(database, size)?;
                 }
-                Err(Refused(text)) if concerns_request(&text) => {
-                    return Err(Refused(format!(
-                        "it answered SELECT {database} with: {text}. Allow that, or end its URL with the number of one \
-                         database to copy, such as /0"
-                    )));
+                if size > 0 {
+                    sizes.insert(database, size);
                 }
-                selected => selected?,
-            }
-            let size = self.keyspace().size()?;
-            if !self.is_in_use {
-                self.detector.check_size(database, size)?;
-            }
-            if size > 0 {
-                sizes.insert(database, size);
             }
         }
         if self.only.is_some() { Ok(sizes) } else { Err(Unexpected) }
+    }
+
+    /// Returns the replies to `SELECT` and `DBSIZE` for each database.
+    fn ask_sizes(&mut self, databases: &[u32]) -> Result<Vec<Reply>, PageError> {
+        let numbers = Vec::from_iter(databases.iter().map(u32::to_string));
+        let mut requests =
+            Vec::from_iter(numbers.iter().flat_map(|it| [vec![&b"SELECT"[..], it.as_bytes()], vec![b"DBSIZE"]]));
+        // Database 0 must not need the permission for `SELECT`.
+        if databases.first() == Some(&self.selected) {
+            requests[0].clear();
+        }
+        let replies = Keyspace::of(&mut self.client, self.max_value_len).pipeline(requests.into_iter())?;
+        let selected = databases.iter().zip(replies.iter().step_by(2)).rfind(|it| !matches!(it.1, Reply::Error(_)));
+        self.selected = selected.map_or(self.selected, |(database, _)| *database);
+        Ok(replies)
     }
 
     /// Returns those of the keys that a database does not have.

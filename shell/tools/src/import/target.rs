@@ -6,7 +6,7 @@ use super::keyspace::Keyspace;
 use super::libraries::{self, Libraries};
 use super::redirect::Redirecting;
 use super::routed::Routed;
-use super::writes::Writes;
+use super::writes::{Server, Writes};
 use crate::arguments::Existing;
 use crate::client::shards::{self, Coverage, ListError};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
@@ -75,6 +75,8 @@ pub struct Target {
     others: BTreeMap<String, Client>,
     is_shard: bool,
     max_value_len: usize,
+    /// See [`Server::allows_restore`].
+    allows_restore: Option<bool>,
     /// The server's clock in milliseconds since the Unix epoch, and when it was read. The local clock may be wrong.
     clock: (u64, Instant),
     timeouts: Timeouts,
@@ -118,7 +120,8 @@ impl Target {
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
         let (clock, timeouts, sent) = ((now_ms, Instant::now()), Timeouts::default(), Sent::default());
-        Ok(Target { connector, client, others: BTreeMap::new(), is_shard, max_value_len, clock, timeouts, sent })
+        let (others, allows_restore) = (BTreeMap::new(), None);
+        Ok(Target { connector, client, others, is_shard, max_value_len, allows_restore, clock, timeouts, sent })
     }
 
     /// Changes the timeouts, also for a connection to the next server.
@@ -199,9 +202,10 @@ impl Target {
     /// Writes the batch durably.
     pub fn write(&mut self, batch: &Batch, writes: &mut Writes) -> Result<(), TargetError> {
         let (now_ms, before) = (self.now_ms(), writes.totals.commands);
-        let mut client = Redirecting { client: &mut self.client, connector: &self.connector, others: &mut self.others };
-        let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut client, *place, record, now_ms));
-        let result = added.and_then(|()| writes.flush(&mut client));
+        let client = Redirecting { client: &mut self.client, connector: &self.connector, others: &mut self.others };
+        let mut server = Server { client, now_ms, allows_restore: &mut self.allows_restore };
+        let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut server, *place, record));
+        let result = added.and_then(|()| writes.flush(&mut server.client));
         self.sent.writes += writes.totals.commands - before;
         result
     }

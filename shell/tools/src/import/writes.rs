@@ -1,9 +1,10 @@
 //! The writes of an import. `add` queues the requests for a record. `flush` sends the queue as one pipeline, and counts
 //! the outcomes from the replies. A request is resent only after `MOVED`.
 //!
-//! A string is one `SET`. A collection, which may span several records, is built under a temporary name, its staging
-//! key. It is then published, or renamed to its own key. Each transaction adds a chunk: about `CHUNK_WEIGHT` bytes of
-//! elements. All of these commands concern the staging key:
+//! A string is one `SET`. A collection may span several records, and is one `RESTORE` if it is small. Any other, and
+//! every stream, is built under a temporary name, its staging key. So are all, if the user may not run `RESTORE`. The
+//! staging key is then published, or renamed to its own key. Each transaction adds a chunk: about `CHUNK_WEIGHT` bytes
+//! of elements. All of these commands concern the staging key:
 //!
 //! ```text
 //! the only chunk:   MULTI, DEL, add the elements, publish, EXEC
@@ -20,15 +21,19 @@ use super::keyspace::groups;
 use super::redirect::Redirecting;
 use super::target::{TargetError, refused};
 use crate::arguments::Existing;
-use crate::client::Reply;
-use crate::dump::{CHUNK_WEIGHT, Part, Place, Rebuild, Record, Request, Value, owned, weight};
+use crate::client::{ErrorCode, Reply};
+use crate::dump::{CHUNK_WEIGHT, Element, Part, Place, Rebuild, Record, Request, Value};
+use crate::dump::{field_expiry, owned, payload, weight};
 use skink_commands::command::MAX_KEY_LEN;
 use skink_commands::key::slot::Slot;
 use skink_commands::key::{Space, ValueType};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
+/// The most [`weight`] of a small collection. A server runs the `RESTORE` of that much as an ordinary write.
+const SMALL_WEIGHT: usize = 512 << 10;
 /// A staging key expires after one to two times this long, which is a day.
 const STAGING_MS: u64 = 24 * 3_600_000;
 /// In the name of a staging key, this precedes the eight characters of the checksum.
@@ -52,19 +57,41 @@ pub struct Totals {
     pub commands: u64,
 }
 
+impl Totals {
+    fn keep(&mut self, place: Place) {
+        self.kept += 1;
+        self.first_kept_place = Some(self.first_kept_place.map_or(place, |first| first.min(place)));
+    }
+}
+
 /// What a reply tells, unless it is an error.
 #[derive(Clone, Copy)]
 enum Meaning {
     Nothing,
-    /// Whether a string was written.
-    Set,
+    /// Whether `SET` or `RESTORE` has written its key.
+    Whole,
     /// The staging key's expiry, which must be this one. In a transaction, it comes first.
     Owner(u64),
     /// The replies of a transaction that ends with the commands of [`Writes::publish`].
     Published,
 }
 
-/// An unfinished collection.
+/// The server that gets the writes.
+pub struct Server<'a> {
+    pub client: Redirecting<'a>,
+    pub now_ms: u64,
+    /// Whether the user may run `RESTORE`, once that is known.
+    pub allows_restore: &'a mut Option<bool>,
+}
+
+/// A collection whose last record is still to come.
+enum Unfinished {
+    /// It is small so far. Nothing has been written of these elements, which have this weight.
+    Held(Vec<Element>, usize),
+    Staged(Staged),
+}
+
+/// A collection that has a staging key.
 struct Staged {
     rebuild: Rebuild,
     /// The expiry of its staging key.
@@ -78,26 +105,30 @@ pub struct Writes {
     /// The unsent requests, each with the meaning of its reply and the position of its record in the input.
     queue: Vec<(Request, Meaning, Place)>,
     /// The unfinished collections by database and key.
-    staged: BTreeMap<(Space, Vec<u8>), Staged>,
+    unfinished: BTreeMap<(Space, Vec<u8>), Unfinished>,
+    /// Whether to stage small collections too, which removes any staging key that an earlier attempt has left.
+    pub stages_all: bool,
     pub totals: Totals,
 }
 
 impl Writes {
     pub fn new(existing: Existing) -> Writes {
-        Writes { existing, queue: Vec::new(), staged: BTreeMap::new(), totals: Totals::default() }
+        Writes {
+            existing,
+            queue: Vec::new(),
+            unfinished: BTreeMap::new(),
+            stages_all: false,
+            totals: Totals::default(),
+        }
     }
 
-    /// Adds the writes of a record that a reader has checked. `now_ms` is the server's time.
-    pub fn add(
-        &mut self,
-        client: &mut Redirecting<'_>,
-        place: Place,
-        record: &Record,
-        now_ms: u64,
-    ) -> Result<(), TargetError> {
+    /// Adds the writes of a record that a reader has checked. It may also flush the queue.
+    pub fn add(&mut self, server: &mut Server<'_>, place: Place, record: &Record) -> Result<(), TargetError> {
         match &record.value {
             // Writing it would delete an existing key, or have no effect.
-            value if value.is_first() && value.is_last() && record.has_expired(now_ms) => self.totals.expired += 1,
+            value if value.is_first() && value.is_last() && record.has_expired(server.now_ms) => {
+                self.totals.expired += 1;
+            }
             Value::String(value) => {
                 let mut request = owned(&[b"SET", &record.key, value]);
                 if let Some(at_ms) = record.expires_at_ms {
@@ -106,10 +137,10 @@ impl Writes {
                 if self.existing != Existing::Replace {
                     request.push("NX".into());
                 }
-                self.queue.push((request, Meaning::Set, place));
+                self.queue.push((request, Meaning::Whole, place));
             }
             Value::Library(_) => unreachable!("libraries are not written in batches"),
-            Value::Part(part) => return self.add_part(client, place, record, part, now_ms),
+            Value::Part(part) => return self.add_part(server, place, record, part),
         }
         Ok(())
     }
@@ -119,28 +150,96 @@ impl Writes {
         self.queue.push((request, Meaning::Nothing, Place::NONE));
     }
 
-    /// Queues the transactions for one record of a collection, as the header shows. It may also flush the queue.
+    /// Holds, restores or stages one record of a collection.
     fn add_part(
         &mut self,
-        client: &mut Redirecting<'_>,
+        server: &mut Server<'_>,
         place: Place,
         record: &Record,
         part: &Part,
-        now_ms: u64,
     ) -> Result<(), TargetError> {
-        let collection = (record.database.unwrap_or_default(), record.key.clone());
-        let staging = staging_key(&record.key, client.client.is_cluster());
-        let start = || {
-            let owner = now_ms + STAGING_MS + RandomState::new().hash_one(place) % STAGING_MS;
-            Staged { rebuild: Rebuild::default(), owner, has_placeholder: false }
+        let name = || (record.database.unwrap_or_default(), record.key.clone());
+        let (elements, held_weight) = match (part.number > 1).then(|| self.unfinished.remove(&name())).flatten() {
+            Some(Unfinished::Staged(staged)) => {
+                return self.stage(server, place, record, part, Some(staged), &part.elements);
+            }
+            Some(Unfinished::Held(mut held, held_weight)) => {
+                held.extend_from_slice(&part.elements);
+                (Cow::from(held), held_weight)
+            }
+            None => (Cow::from(&part.elements), 0),
         };
-        let Staged { mut rebuild, owner, mut has_placeholder } = self.staged.remove(&collection).unwrap_or_else(start);
-        let chunks: Vec<_> = groups(&part.elements, CHUNK_WEIGHT as u64, |element| weight(element) as u64).collect();
+        let total = held_weight + record.value.weight();
+        let may_restore = total <= SMALL_WEIGHT && !self.stages_all && *server.allows_restore != Some(false);
+        if may_restore && !part.is_last {
+            self.unfinished.insert(name(), Unfinished::Held(elements.into_owned(), total));
+        } else if !(may_restore && self.restore(server, place, record, part.value_type, &elements)?) {
+            self.stage(server, place, record, part, None, &elements)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the `RESTORE` of a whole collection. Returns false if it must be staged instead.
+    fn restore(
+        &mut self,
+        server: &mut Server<'_>,
+        place: Place,
+        record: &Record,
+        value_type: ValueType,
+        elements: &[Element],
+    ) -> Result<bool, TargetError> {
+        let Some(payload) = payload::encode(value_type, elements) else { return Ok(false) };
+        // Restoring it would delete an existing key.
+        let has_expired = |element| field_expiry(element).is_some_and(|at_ms| at_ms <= server.now_ms);
+        if record.has_expired(server.now_ms) || elements.iter().all(has_expired) {
+            self.totals.expired += 1;
+            return Ok(true);
+        }
+        let at_ms = record.expires_at_ms.unwrap_or(0).to_string().into();
+        let mut request = vec!["RESTORE".into(), record.key.clone(), at_ms, payload];
+        request.extend(record.expires_at_ms.map(|_| "ABSTTL".into()));
+        request.extend((self.existing == Existing::Replace).then(|| "REPLACE".into()));
+        if server.allows_restore.is_some() {
+            self.queue.push((request, Meaning::Whole, place));
+            return Ok(true);
+        }
+        // The first one goes alone, so that it can still be staged in the order of the input.
+        self.flush(&mut server.client)?;
+        self.queue.push((request, Meaning::Whole, place));
+        let is_allowed = match self.flush(&mut server.client) {
+            Err(TargetError::Refused { reply: Reply::Error(text), .. })
+                if ErrorCode::of(&text) == ErrorCode::NoPerm =>
+            {
+                false
+            }
+            flushed => flushed.map(|()| true)?,
+        };
+        // A server does not count a command that it denies.
+        self.totals.commands -= u64::from(!is_allowed);
+        Ok(*server.allows_restore.insert(is_allowed))
+    }
+
+    /// Queues the transactions for the `elements` up to the end of `part`, as the header shows.
+    fn stage(
+        &mut self,
+        Server { client, now_ms, .. }: &mut Server<'_>,
+        place: Place,
+        record: &Record,
+        part: &Part,
+        staged: Option<Staged>,
+        elements: &[Element],
+    ) -> Result<(), TargetError> {
+        let (staging, is_new) = (staging_key(&record.key, client.client.is_cluster()), staged.is_none());
+        let Staged { mut rebuild, owner, mut has_placeholder } = staged.unwrap_or_else(|| {
+            let owner = *now_ms + STAGING_MS + RandomState::new().hash_one(place) % STAGING_MS;
+            Staged { rebuild: Rebuild::default(), owner, has_placeholder: false }
+        });
+        let chunks: Vec<_> = groups(elements, CHUNK_WEIGHT as u64, |element| weight(element) as u64).collect();
         for (index, chunk) in chunks.iter().enumerate() {
             if self.queue.len() >= MAX_REQUESTS {
                 self.flush(client)?;
             }
-            let is_first = part.number == 1 && index == 0;
+            let is_first = is_new && index == 0;
             let (name, meaning) =
                 if is_first { ("DEL", Meaning::Nothing) } else { ("PEXPIRETIME", Meaning::Owner(owner)) };
             let mut requests = vec![owned(&[name.as_bytes(), &staging])];
@@ -163,7 +262,8 @@ impl Writes {
             self.flush(client)?;
             self.publish(Vec::new(), place, record, &staging, has_placeholder);
         } else {
-            self.staged.insert(collection, Staged { rebuild, owner, has_placeholder });
+            let name = (record.database.unwrap_or_default(), record.key.clone());
+            self.unfinished.insert(name, Unfinished::Staged(Staged { rebuild, owner, has_placeholder }));
         }
         Ok(())
     }
@@ -215,16 +315,17 @@ impl Writes {
                 {
                     self.totals.expired += 1;
                 }
+                (Meaning::Whole, [Reply::Error(text)]) if ErrorCode::of(text) == ErrorCode::BusyKey => {
+                    self.totals.keep(place);
+                }
                 _ if let Some(error) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) => {
                     return Err(refused(&format!("the write of {place}"), error.clone()));
                 }
                 // `SET NX` or `RENAMENX` has found that the key exists.
-                (Meaning::Set, [Reply::Null]) | (Meaning::Published, [.., Reply::Integer(0), _]) => {
-                    self.totals.kept += 1;
-                    self.totals.first_kept_place =
-                        Some(self.totals.first_kept_place.map_or(place, |first| first.min(place)));
+                (Meaning::Whole, [Reply::Null]) | (Meaning::Published, [.., Reply::Integer(0), _]) => {
+                    self.totals.keep(place);
                 }
-                (Meaning::Set | Meaning::Published, _) => self.totals.written += 1,
+                (Meaning::Whole | Meaning::Published, _) => self.totals.written += 1,
                 (Meaning::Nothing | Meaning::Owner(_), _) => {}
             }
         }

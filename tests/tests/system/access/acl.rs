@@ -191,7 +191,9 @@ fn tools_work_with_the_documented_permissions() {
     let folder = tempfile::tempdir().unwrap();
     let users = "user monitor on >monitor +info\nuser exporter on >exporter %R~* +export\n\
                  user copier on >copier %R~* +backup\n\
-                 user importer on >importer %W~app:* +time +exists +set\nuser app on >app ~app:* +@all\n";
+                 user importer on >importer %W~app:* +time +exists +set\nuser app on >app ~app:* +@all\n\
+                 user restorer on >restorer %W~app:* +time +exists +restore\n\
+                 user careful on >careful ~app:* +time +exists +@write +@transaction +pexpiretime -@dangerous\n";
     let server = start(folder.path(), users);
     let run = |user: &str, arguments: &[&str]| {
         let password = secret(folder.path(), "password", user);
@@ -202,7 +204,13 @@ fn tools_work_with_the_documented_permissions() {
     let backup = folder.path().join("backup");
     let [own, foreign] = ["app:1", "other"]
         .map(|key| secret(folder.path(), key, &format!("{{\"key\":\"{key}\",\"value\":\"imported\"}}\n")));
+    let lists = [1, 2].map(|key| format!(r#"{{"key":"app:list{key}","type":"list","value":["a"]}}"#)).join("\n");
+    let lists = secret(folder.path(), "lists", &lists);
+    let lists = ["import", lists.to_str().unwrap(), "--existing", "replace"];
     for (user, arguments, code, expected) in [
+        ("restorer", &lists[..], 0, "imported 2 keys"),
+        ("careful", &lists, 0, "imported 2 keys"),
+        ("importer", &lists, 1, "NOPERM"),
         ("importer", &["import", own.to_str().unwrap()][..], 0, ""),
         ("importer", &["import", foreign.to_str().unwrap()], 1, "NOPERM"),
         ("exporter", &["export"], 0, "imported"),

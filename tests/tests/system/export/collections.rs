@@ -1,6 +1,6 @@
 //! Export and import of collections.
 
-use super::{fail, query, start, succeed};
+use super::{calls, fail, query, start, succeed};
 use skink_tests::cluster::wait_until;
 use skink_tests::collections::{contents, execute, fill};
 use skink_tests::{Server, Watchdog};
@@ -102,10 +102,40 @@ fn collections_are_never_merged() {
 }
 
 #[test]
+fn small_collection_is_one_command() {
+    let _watchdog = Watchdog::minutes(5, "small_collection_is_one_command");
+    let server = Server::start(&[]);
+    let mut worker = server.wire();
+    worker.send(b"BLPOP list 0\r\n");
+    let is_blocked = || query::<String>(&server, "INFO clients").contains("blocked_clients:1");
+    wait_until("the worker to block", is_blocked, String::new);
+    let input = r#"{"key":"list","type":"list","value":["a","a"],"part":"1","expires_at_ms":9000000000000}
+        {"key":"list","type":"list","value":["b"],"part":"last:2","expires_at_ms":9000000000000}
+        {"key":"set","type":"set","value":["a"]}
+        {"key":"zset","type":"zset","value":[["a","-inf"],["b","0.1"]]}
+        {"key":"hash","type":"hash","value":[["z","1"],["a","2","9000000000000"],["gone","3","1500000000000"]]}"#;
+    assert_eq!(succeed(&server, &["import"], input).err, "imported 4 keys\n");
+    assert_eq!(calls(server.wire(), ["restore", "exec"]), [4, 0]);
+    assert_eq!(worker.words(), "*2 list a");
+    let mut wire = server.wire();
+    wire.exchange("LRANGE list 0 -1; PEXPIRETIME list; TTL set", "*2 a b; :9000000000000; :-1");
+    wire.exchange("ZRANGE zset 0 -1 WITHSCORES; HGETALL hash", "*4 a -inf b 0.1; *4 z 1 a 2");
+    wire.exchange("HPEXPIRETIME hash FIELDS 2 z a", "*2 :-1 :9000000000000");
+
+    // `RESTORE` would refuse the first two, and delete the key of the third.
+    let input = r#"{"key":"set","type":"set","value":["b","b"]}
+        {"key":"hash","type":"hash","value":[["f","1"],["f","2"]]}
+        {"key":"list","type":"hash","value":[["gone","3","1500000000000"]]}"#;
+    let summary = succeed(&server, &["import", "--existing", "replace"], input).err;
+    assert_eq!(summary, "imported 2 keys; skipped 1 key that had expired\n");
+    wire.exchange("SMEMBERS set; HGETALL hash; LLEN list", "*1 b; *2 f 2; :2");
+}
+
+#[test]
 fn unfinished_collection_never_gets_its_name() {
     let _watchdog = Watchdog::minutes(5, "unfinished_collection_never_gets_its_name");
     let server = Server::start(&[]);
-    let elements: Vec<String> = (0..400).map(|it| format!("{it:01000}")).collect();
+    let elements: Vec<String> = (0..600).map(|it| format!("{it:01000}")).collect();
     let input = format!(r#"{{"key":"k","type":"list","value":{elements:?}}}"#);
     let arguments = ["import", "--existing", "replace"];
     for loses_staging_key in [false, true] {

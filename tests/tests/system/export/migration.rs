@@ -1,6 +1,6 @@
 //! `skink import --from`, `skink export --format resp`, and the advice on RDB files.
 
-use super::{Ended, fail, query, run_at, succeed};
+use super::{Ended, calls, fail, query, run_at, succeed};
 use redis::Value;
 use skink_tests::cluster::wait_until;
 use skink_tests::{RedisServer, Server, ValkeyCluster, Watchdog, Wire, server};
@@ -182,6 +182,30 @@ fn every_type_moves_in_and_out_without_a_write_to_the_source() {
 }
 
 #[test]
+#[ignore = "needs redis8-server and valkey-server"]
+fn tiny_keys_are_dumped_unless_the_source_refuses() {
+    let _watchdog = Watchdog::minutes(5, "tiny_keys_are_dumped_unless_the_source_refuses");
+    let keys = "SET string v EX 100000; RPUSH list a 1 a; SADD set 1 2; ZADD zset -0 a 10 b 1e300 c inf d;
+        HSET hash z 1 a 2; HPEXPIREAT hash 9000000000000 FIELDS 1 a";
+    for (program, arguments, dumps) in [
+        ("redis8-server", &[][..], true),
+        ("valkey-server", &[], true),
+        ("valkey-server", &["--rename-command", "DUMP", ""], false),
+        ("valkey-server", &["--user", "default", "on", "nopass", "~*", "+@all", "-dump"], false),
+        ("valkey-server", &["--user", "default", "on", "nopass", "~*", "+@all", "-memory"], false),
+    ] {
+        let (source, skink) = (RedisServer::start_program(program, arguments), Server::start(&[]));
+        execute(source.wire(), keys);
+        assert_has(&import(source.address(), skink.address(), &[], 0), "imported 5 keys");
+        // Each key is read once for the copy, and once for the comparison.
+        let reads = calls(source.wire(), ["dump", "get", "lrange", "smembers", "zrange", "hgetall"]);
+        assert_eq!(reads, if dumps { [10, 0, 0, 0, 0, 0] } else { [0, 2, 2, 2, 2, 2] }, "{program} {arguments:?}");
+        assert_eq!(calls(skink.wire(), ["set", "restore", "exec", "hgetall"]), [1, 4, 0, 1]);
+        assert_same(source.address(), skink.address());
+    }
+}
+
+#[test]
 #[ignore = "needs redis72-server"]
 fn comparison_reports_each_kind_of_difference() {
     let _watchdog = Watchdog::minutes(5, "comparison_reports_each_kind_of_difference");
@@ -314,7 +338,7 @@ fn expiry_saves_and_readers_are_not_writers() {
 fn keys_may_expire_at_any_step() {
     let _watchdog = Watchdog::minutes(5, "keys_may_expire_at_any_step");
     let (source, skink) = (RedisServer::start(), Server::start(&[]));
-    for (command, nth) in [("STRLEN", 2), ("GET", 1), ("LRANGE", 5), ("GET", 2)] {
+    for (command, nth) in [("STRLEN", 1), ("DUMP", 1), ("LRANGE", 5), ("DUMP", 2)] {
         execute(source.wire(), &format!("SET a 1 PX 1500; RPUSH b {}; PEXPIRE b 1500", "a ".repeat(9000)));
         let at = address(&source);
         let from = relay(&address(&source), command, nth, move || {

@@ -315,6 +315,10 @@ impl Sent {
         if matches!(self, Sent::Together { .. }) {
             for _ in 0..3 {
                 let reply = wire.try_reply()?;
+                // A replica that has not joined its cluster yet refuses even `MULTI`, and closes the connection.
+                if reply.starts_with(b"-CLUSTERDOWN this replica is waiting for the other members") {
+                    return Ok(reply);
+                }
                 assert!(reply[0] == b'+', "{}", reply.escape_ascii());
             }
         }

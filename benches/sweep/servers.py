@@ -85,11 +85,13 @@ def await_leader(processes: Sequence[subprocess.Popen[bytes]], ports: Sequence[i
     while time.monotonic() < deadline and all(process.poll() is None for process in processes):
         with contextlib.suppress(OSError, Failure):
             states = [call(port, "INFO", "replication") for port in ports]
-            if sum(b"master_link_status:up" in state for state in states) == len(ports) - 1:
-                for port, state in zip(ports, states, strict=True):
-                    if b"role:master" in state:
-                        call(port, "DBSIZE")
-                        return port
+            # To a client of Redis, every replica of Skink is a master.
+            marks = (b"master_link_status:up", b"replica_role:follower")
+            others = [port for port, state in zip(ports, states, strict=True) if not any(it in state for it in marks)]
+            if len(others) == 1:
+                for port in ports:
+                    call(port, "DBSIZE")
+                return others[0]
         time.sleep(0.01)
     raise Failure(f"{processes[0].args!r} did not start")
 

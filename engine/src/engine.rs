@@ -58,8 +58,8 @@ pub use crate::pacing::debt::{Debt, Gauges};
 pub use crate::pacing::disk_space::{DiskSpace, Headroom, Measurement};
 pub use crate::segment::{ExpiredKeys, Unnamed, Verdict};
 pub use crate::store::{
-    Among, ChangeFeed, ChangeLog, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Published, SlotWatch,
-    Store, Version,
+    Among, ChangeFeed, ChangeLog, Found, HandoffReceiver, OpenDelivery, OrphanCursor, PinnedCut, Pinning, Published,
+    SlotWatch, Store, Version,
 };
 pub use draft::{Draft, DraftError, Drafted, DraftedChanges, InFlight};
 pub use open::Opened;

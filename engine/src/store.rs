@@ -18,11 +18,12 @@ mod in_place;
 mod layout;
 mod locking;
 mod long_nodes;
+mod merge;
 mod orphans;
 mod outbox;
+mod pinned;
 mod pins;
 mod prefetch;
-mod range;
 mod read;
 mod resident;
 mod scan;
@@ -37,7 +38,7 @@ pub use handoff::{Among, Found, HandoffReceiver, Version};
 pub use orphans::OrphanCursor;
 pub(crate) use orphans::find_orphans;
 pub use outbox::Published;
-pub use range::PinnedCut;
+pub use pinned::{PinnedCut, Pinning};
 pub(crate) use snapshot::view_of;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
@@ -300,17 +301,15 @@ impl Store {
 
     /// Pins the current state, which is at the given instance and time. No command may be in flight.
     pub fn pin(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
-        PinnedCut::new(self, instance, now_ms, false)
+        self.pin_for(Pinning::Everything, instance, now_ms)
     }
 
-    /// Like [`Store::pin`], for a long-lived pin that serves the whole state to a recovering replica. While it exists,
-    /// the engine compacts less, since that would free nothing. Do not use it for client reads, which
-    /// may keep some cut pinned at all times.
-    pub fn pin_long_lived(self: &Arc<Self>, instance: Instance, now_ms: u64) -> PinnedCut {
-        PinnedCut::new(self, instance, now_ms, true)
+    /// Like [`Store::pin`], for a purpose.
+    pub fn pin_for(self: &Arc<Self>, pinning: Pinning, instance: Instance, now_ms: u64) -> PinnedCut {
+        PinnedCut::new(self, instance, now_ms, pinning)
     }
 
-    /// Returns whether a [long-lived](Store::pin_long_lived) pin exists.
+    /// Returns whether a [long-lived](Pinning::Recovery) pin exists.
     pub(crate) fn has_long_lived_pin(&self) -> bool {
         self.pins.is_any_long_lived()
     }

@@ -18,11 +18,11 @@ struct Crate {
 }
 
 const CRATES: [Crate; 7] = [
-    Crate { folder: "engine/commands", below: &[], max_lines: 17_800, nested: &["command/*"] },
+    Crate { folder: "engine/commands", below: &[], max_lines: 17_900, nested: &["command/*"] },
     Crate {
         folder: "engine",
         below: &["commands"],
-        max_lines: 19_200,
+        max_lines: 19_400,
         nested: &[
             "backup/archive",
             "backup/verify",
@@ -57,13 +57,13 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "server",
         below: &["commands", "engine", "replication", "protocol"],
-        max_lines: 25_300,
+        max_lines: 25_400,
         nested: &["connection/*", "context/reconfigure", "util/*"],
     },
     Crate {
         folder: "shell/tools",
         below: &["commands", "protocol"],
-        max_lines: 20_100,
+        max_lines: 20_800,
         nested: &["client/recovery", "client/secret", "client/show", "terminal/*"],
     },
     Crate {

@@ -61,6 +61,7 @@ pub use execution::key_table::KeyTable;
 pub use execution::local_read::ReadTime;
 pub use execution::local_read::{read_in_place, read_large, read_local};
 pub use execution::pending::PendingWrite;
+pub use execution::scanned::read_scanned;
 pub use execution::stepwise::Stepwise;
 pub use execution::write_set::{MAX_WRITE_SET_LEN, WriteSet};
 pub use execution::{evaluate_in_place, evaluate_locally, evaluate_with_work};

@@ -14,6 +14,7 @@ mod images;
 mod install;
 mod model;
 mod obsolete_files;
+mod pages;
 mod reaping;
 mod restore;
 mod salvage;
@@ -23,7 +24,7 @@ mod threads;
 mod write_cost;
 mod write_path;
 
-use super::{Engine, EngineOptions, ExpiryCursor, Identity, Version};
+use super::{Engine, EngineOptions, ExpiryCursor, Identity, Pinning, Version};
 use crate::command::{
     Command, Context, DatabaseCommand, KeyspaceCommand, Put, PutMode, Range, RangeQuery, Reply, StringCommand,
     Transaction,
@@ -229,7 +230,7 @@ fn long_lived_pin_defers_compaction() {
         }
     };
     overwrite(0);
-    let pinned = engine.store().pin_long_lived(Instance::new(1000).unwrap(), 1_000);
+    let pinned = engine.store().pin_for(Pinning::Recovery, Instance::new(1000).unwrap(), 1_000);
     (1..3).for_each(overwrite);
     assert!(!engine.maintenance().maintain(&|_| ()).unwrap(), "two thirds are dead");
     let _of_a_read = engine.store().pin(Instance::new(3000).unwrap(), 1_000);
@@ -313,7 +314,7 @@ fn retired_generations_are_kept_only_while_pinned() {
     }
     drop(pinned);
     // Freeing what a hand-off pinned is slow and the unpinning thread serves clients, so maintenance does it.
-    let lasting = engine.store().pin_long_lived(overwrite(), 1_000);
+    let lasting = engine.store().pin_for(Pinning::Recovery, overwrite(), 1_000);
     overwrite();
     drop(lasting);
     assert_eq!(kept(), Some(1));

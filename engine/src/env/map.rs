@@ -179,6 +179,11 @@ impl Reader {
         Some(Needed { address: bytes.as_ptr(), len: bytes.len(), may_be_cold: self.shared.is_random() })
     }
 
+    /// Returns whether a page fault reads only one page, because the data exceeds the page cache.
+    pub fn may_be_cold(&self) -> bool {
+        self.shared.is_random()
+    }
+
     /// Prepares for reading most of the file.
     pub fn read_around(&self) -> ReadAround {
         self.shared.read_around()

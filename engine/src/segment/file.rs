@@ -79,6 +79,20 @@ impl SegmentFile {
         }
     }
 
+    /// Prefetches a record, and starts to read it from the disk if necessary.
+    #[inline]
+    pub(super) fn fetch(&self, offset: u64, len: u64) {
+        if let Some(needed) = self.reader.needed(offset, len) {
+            needed.load();
+            needed.ask();
+        }
+    }
+
+    /// Returns whether its pages are read one by one, because the data exceeds the page cache.
+    pub(super) fn may_be_cold(&self) -> bool {
+        self.reader.may_be_cold()
+    }
+
     /// Iterates over the keys of these records, with prefetching.
     pub(super) fn keys(
         &self,

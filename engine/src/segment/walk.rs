@@ -6,11 +6,12 @@
 
 use super::delta::partition;
 use super::file::SegmentFile;
-use super::image::Image;
 use super::installed::Installed;
 use super::rebuild::ReadError;
 use super::record::{Pointer, Record};
-use crate::command::{Order, Range};
+use crate::command::{Order, Range, Stored};
+use crate::env::BLOCK;
+use crate::env::map::ReadAround;
 use crate::error::Fault;
 use crate::key::{KeyHash, RECORD_ALIGN, RECORD_HEAD_LEN, Space};
 use crate::position::Instance;
@@ -25,6 +26,10 @@ const SIFTED_PER_LOCK: usize = 4096;
 /// Up to this many scattered records are cheaper to read page by page than with their surroundings.
 const FEW_READS: usize = 64;
 
+/// The bytes that are prefetched of a record's head and key, and of a whole record.
+const HEAD_AND_KEY: u64 = RECORD_HEAD_LEN as u64 + 2 * RECORD_ALIGN;
+const SHORT_RECORD: u64 = 192;
+
 /// How much of each record a scan reads.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Reading {
@@ -33,6 +38,29 @@ pub(crate) enum Reading {
     /// Heads, keys and values.
     Records,
 }
+
+impl Reading {
+    /// Returns a record's version, or `None` for a tombstone. For [`Reading::Heads`], it has its value only if that says
+    /// when fields expire.
+    #[inline]
+    pub(crate) fn stored<'a>(self, file: &SegmentFile, record: &Record<'a>) -> Result<Option<Stored<'a>>, Fault> {
+        match self {
+            Reading::Heads if !record.head.has_field_expiry => {
+                Ok(record.stored_unverified().map(|stored| Stored { value: &[], ..stored }))
+            }
+            _ => file.stored(record),
+        }
+    }
+
+    /// Starts to fetch the beginning of a record, from memory or from the disk.
+    #[inline]
+    pub(crate) fn prepare(self, file: &SegmentFile, pointer: Pointer) {
+        file.fetch(pointer.offset(), if let Reading::Heads = self { HEAD_AND_KEY } else { SHORT_RECORD });
+    }
+}
+
+/// One of the two sorted sequences of an index: its length, and the pointer at each position.
+type Run<'a> = (usize, &'a dyn Fn(usize) -> Result<Pointer, ReadError>);
 
 impl Installed {
     /// Sorts the delta by key, as [`Installed::range_pointers`] requires.
@@ -57,56 +85,60 @@ impl Installed {
         order: Order,
         limit: usize,
     ) -> Result<Vec<Pointer>, Fault> {
-        self.read_image(|image| self.merge_pointers(image, space, range, order, limit))
+        self.read_image(|image| {
+            let take = |run: Run<'_>| -> Result<Vec<Pointer>, ReadError> {
+                order.arrange(self.positions(run, space, range, order, limit)?).map(run.1).collect()
+            };
+            let imaged = take((image.len(), &|at| Ok(image.sorted(at)?)))?;
+            let added = take((self.delta.len(), &|at| Ok(self.delta.sorted(at).1)))?;
+            if imaged.is_empty() || added.is_empty() {
+                return Ok(if imaged.is_empty() { added } else { imaged });
+            }
+            imaged.iter().chain(&added).for_each(|pointer| self.file.ask(pointer.offset(), HEAD_AND_KEY));
+            let keyed = imaged.into_iter().chain(added).map(|pointer| Ok((self.follow(pointer)?.key.name, pointer)));
+            let mut keyed = keyed.collect::<Result<Vec<_>, ReadError>>()?;
+            // A stable sort merges two sorted sequences in one pass.
+            keyed.sort_by(|a, b| order.compare(a.0, b.0));
+            Ok(keyed.into_iter().take(limit).map(|(_, pointer)| pointer).collect())
+        })
     }
 
-    /// Finds where the walk begins in the image and in the delta, and merges the two sorted sequences from there.
-    fn merge_pointers(
+    /// Returns the positions of the first `limit` keys of a range in `order`.
+    fn positions(
         &self,
-        image: &Image,
+        (len, pointer_at): Run<'_>,
         space: Space,
         range: &Range,
         order: Order,
         limit: usize,
-    ) -> Result<Vec<Pointer>, ReadError> {
-        let keyed = |pointer: Pointer| Ok::<_, ReadError>((pointer, self.follow(pointer)?.key));
-        // Finds the end of the range at which the walk begins.
-        let is_below = |pointer: Pointer| -> Result<bool, ReadError> {
-            if order == Order::Ascending && space == Space::DEFAULT && range.start == Bound::Unbounded {
-                return Ok(false);
-            }
-            let key = self.follow(pointer)?.key;
-            Ok(match order {
-                _ if key.space != space => key.space < space,
-                Order::Ascending => !range.starts_at_or_before(key.name),
-                Order::Descending => range.ends_at_or_after(key.name),
+    ) -> Result<ops::Range<usize>, ReadError> {
+        let first_not = |positions: ops::Range<usize>, is_before: &dyn Fn(&[u8]) -> bool| {
+            partition(positions, |at| {
+                let key = self.follow(pointer_at(at)?)?.key;
+                Ok::<_, ReadError>(if key.space == space { is_before(key.name) } else { key.space < space })
             })
         };
-        let positions =
-            |begin: usize, len: usize| order.arrange(if order == Order::Ascending { begin..len } else { 0..begin });
-        let image_begin = partition(0..image.len(), |at| is_below(image.sorted(at)?))?;
-        let delta_begin = partition(0..self.delta.len(), |at| is_below(self.delta.sorted(at).1))?;
-        let mut image = positions(image_begin, image.len()).map(|at| keyed(image.sorted(at)?));
-        let mut delta = positions(delta_begin, self.delta.len()).map(|at| keyed(self.delta.sorted(at).1));
-        let (mut from_image, mut from_delta) = (image.next().transpose()?, delta.next().transpose()?);
-        let mut pointers = Vec::new();
-        while pointers.len() < limit {
-            let is_image_next = match (from_image, from_delta) {
-                (Some((_, image)), Some((_, delta))) => (image < delta) == (order == Order::Ascending),
-                (image, _) => image.is_some(),
-            };
-            let next = if is_image_next { from_image } else { from_delta };
-            let Some((pointer, _)) = next.filter(|(_, key)| key.space == space && range.contains(key.name)) else {
-                break;
-            };
-            pointers.push(pointer);
-            if is_image_next {
-                from_image = image.next().transpose()?;
-            } else {
-                from_delta = delta.next().transpose()?;
-            }
+        let start_in = |positions| first_not(positions, &|key| !range.starts_at_or_before(key));
+        let end_in = |positions| first_not(positions, &|key| range.ends_at_or_after(key));
+        if order == Order::Descending {
+            let end = end_in(0..len)?;
+            return Ok(start_in(end.saturating_sub(limit)..end)?..end);
         }
-        Ok(pointers)
+        let start = if space == Space::DEFAULT && range.start == Bound::Unbounded { 0 } else { start_in(0..len)? };
+        Ok(start..end_in(start..len.min(start.saturating_add(limit)))?)
+    }
+
+    /// Prepares for reading all keys of a range. If the file may not be in memory, and they are in most of its blocks,
+    /// it is read in large pieces while the result lives.
+    pub(crate) fn prepare_range(&mut self, space: Space, range: &Range) -> Result<Option<ReadAround>, Fault> {
+        let Some(file) = self.share().filter(SegmentFile::may_be_cold) else { return Ok(None) };
+        self.sort()?;
+        let count = |run: Run<'_>| self.positions(run, space, range, Order::Ascending, usize::MAX).map(|it| it.len());
+        let keys = self.read_image(|image| {
+            let imaged = count((image.len(), &|at| Ok(image.sorted(at)?)))?;
+            Ok(imaged + count((self.delta.len(), &|at| Ok(self.delta.sorted(at).1)))?)
+        })?;
+        Ok((2 * (keys * BLOCK) as u64 > self.length()).then(|| file.read_around()))
     }
 
     /// Visits the newest records of about `limit` keys, starting at digest `from`. Returns the digest (at most 2^32)
@@ -229,7 +261,7 @@ impl ScanStep {
         visit: &mut dyn FnMut(KeyHash, &Record<'_>) -> Result<(), Fault>,
     ) -> Result<u64, Fault> {
         let len = match reading {
-            Reading::Heads => RECORD_HEAD_LEN as u64 + 2 * RECORD_ALIGN,
+            Reading::Heads => HEAD_AND_KEY,
             Reading::Records => self.usual_len,
         };
         self.pointers.iter().take(ASKED_AHEAD).for_each(|pointer| ask(pointer.offset(), len));

@@ -8,7 +8,7 @@
 //! is that of a key here, and has 32 bits. The donor's methods are those of `PinnedCut`.
 
 use super::Store;
-use super::range::PinnedCut;
+use super::pinned::PinnedCut;
 use crate::command::Stored;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, KeyHash, SegmentId, ValueType, record_len};

@@ -13,6 +13,18 @@ use smallvec::SmallVec;
 use std::cell::RefCell;
 
 impl Store {
+    /// Locks a segment once all its keys are sorted. Commands can execute between the steps of sorting.
+    pub(super) fn lock_sorted(&self, segment: usize) -> Result<SegmentGuard<'_>, Fault> {
+        /// The new keys that are sorted each time that the segment is locked.
+        const SORTED_PER_LOCK: usize = 512;
+        loop {
+            let mut guard = self.lock_segment(segment)?;
+            if guard.installed_mut().sort_some(SORTED_PER_LOCK)? {
+                return Ok(guard);
+            }
+        }
+    }
+
     /// Locks a key's segment, installing it first if necessary.
     #[inline]
     pub(super) fn lock_segment_of(&self, hash: KeyHash) -> Result<SegmentGuard<'_>, Fault> {

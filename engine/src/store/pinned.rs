@@ -1,127 +1,38 @@
-//! Range reads: merges the keys of all segments in order, on the live state or on a pinned cut. `merge` fetches a
-//! *chunk* of each segment's next keys at a time, and keeps the first key of each segment in a heap.
-//!
-//! This file also has `PinnedCut`, a cut that serves any read while commands go on. It keeps the segment files of its
-//! moment, and follows each key's chain of *versions* (its records, newest first) back to the newest one within the
-//! cut's length.
+//! `PinnedCut`, a cut that serves any read while commands go on. It keeps the segment files of its moment, and follows
+//! each key's chain of *versions* (its records, newest first) back to the newest one within the cut's length.
 
 use super::Store;
+use super::merge::{Merge, Segments};
 use super::view;
 use crate::command::Ownership;
 use crate::command::{Command, EvaluationSettings, Order, Plan, Range, Reply};
-use crate::command::{Context, RangeView, ReadTime, Stored, View, Walk, evaluate, read_large, read_local};
+use crate::command::{Context, RangeView, ReadTime, Stored, View, Walk};
+use crate::command::{evaluate, read_large, read_local, read_scanned};
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
-use crate::segment::{Pointer, Reading, SegmentCut, SegmentFile, SegmentGuard, Totals};
+use crate::segment::{Pointer, Reading, SegmentCut, SegmentFile, Totals};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::cmp::Ordering;
-use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
-/// The initial and the maximum number of keys fetched from a segment at a time.
-const FIRST_CHUNK: usize = 4;
-const MAX_CHUNK: usize = 256;
+/// The most merges that a cut keeps between pages. Each has at most 2 KiB for each segment.
+const MAX_STOPPED: usize = 4;
 /// The most keys whose pinned versions a cut remembers, and the most bytes in each.
 const MAX_REMEMBERED: usize = 4096;
 const MAX_REMEMBERED_LEN: usize = 4096;
-/// The new keys that background work sorts each time that it locks a segment.
-const SORTED_PER_LOCK: usize = 512;
 
-impl Store {
-    /// Locks a segment once all its keys are sorted. Commands can execute between the steps of sorting.
-    pub(super) fn lock_sorted(&self, segment: usize) -> Result<SegmentGuard<'_>, Fault> {
-        loop {
-            let mut guard = self.lock_segment(segment)?;
-            if guard.installed_mut().sort_some(SORTED_PER_LOCK)? {
-                return Ok(guard);
-            }
-        }
-    }
-}
-
-/// Maps `(segment, range, limit)` to the newest records in the range, in the order of the walk.
-type ChunkOf<'a> = dyn Fn(usize, &Range, usize) -> Result<Vec<Pointer>, Fault> + 'a;
-
-/// One segment's part of a merge.
-struct Lane {
-    pointers: VecDeque<Pointer>,
-    /// How many keys the next fetch asks for.
-    chunk: usize,
-    is_exhausted: bool,
-}
-
-/// A segment's next key. The greatest one is the one to visit first.
-#[derive(PartialEq, Eq)]
-struct NextKey<'a> {
-    key: &'a [u8],
-    segment: usize,
-    order: Order,
-}
-
-impl Ord for NextKey<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.order.compare(other.key, self.key).then(other.segment.cmp(&self.segment))
-    }
-}
-
-impl PartialOrd for NextKey<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-/// Visits the keys of a range in `order`. `files` holds each segment's file and visible length, and `chunk` supplies
-/// records in that order. `passes` is called with the segment number for each tombstone skipped.
-pub(super) fn merge(
-    files: &[(Option<SegmentFile>, u64)],
-    chunk: &ChunkOf<'_>,
-    passes: &dyn Fn(usize),
-    range: &Range,
-    order: Order,
-    visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
-) -> Result<(), Fault> {
-    let mut lanes: Vec<Lane> = Vec::with_capacity(files.len());
-    let mut heads: BinaryHeap<NextKey<'_>> = BinaryHeap::with_capacity(files.len());
-    for (segment, (file, _)) in files.iter().enumerate() {
-        let mut lane = Lane { pointers: VecDeque::new(), chunk: FIRST_CHUNK, is_exhausted: file.is_none() };
-        if let Some(file) = file {
-            lane.fill(segment, chunk, range.clone())?;
-            if let Some(&pointer) = lane.pointers.front() {
-                heads.push(NextKey { key: file.follow(pointer)?.key.name, segment, order });
-            }
-        }
-        lanes.push(lane);
-    }
-    while let Some(NextKey { key, segment, .. }) = heads.pop() {
-        let (lane, (file, length)) = (&mut lanes[segment], &files[segment]);
-        let (Some(file), Some(pointer)) = (file, lane.pointers.pop_front()) else { continue };
-        if let Some(record) = file.version_at(file.follow(pointer)?, *length)? {
-            match file.stored(&record)?.map(|stored| visit(key, stored)) {
-                Some(Walk::Stop) => return Ok(()),
-                Some(Walk::On) => {}
-                None => passes(segment),
-            }
-        }
-        if lane.pointers.is_empty() && !lane.is_exhausted {
-            lane.fill(segment, chunk, range.after(Bytes::copy_from_slice(key), order))?;
-        }
-        if let Some(&pointer) = lane.pointers.front() {
-            heads.push(NextKey { key: file.follow(pointer)?.key.name, segment, order });
-        }
-    }
-    Ok(())
-}
-
-impl Lane {
-    fn fill(&mut self, segment: usize, chunk: &ChunkOf<'_>, range: Range) -> Result<(), Fault> {
-        let pointers = chunk(segment, &range, self.chunk)?;
-        self.is_exhausted = pointers.len() < self.chunk;
-        self.chunk = (self.chunk * 4).min(MAX_CHUNK);
-        self.pointers = pointers.into();
-        Ok(())
-    }
+/// What a cut is pinned for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pinning {
+    /// Any read.
+    Everything,
+    /// Only the names, types and expiries of keys, which need no write-back (W1).
+    Names,
+    /// Serving the whole state to a recovering replica. The engine compacts less meanwhile, since that would free
+    /// nothing. Client reads must not use this, because they may keep some cut pinned at all times.
+    Recovery,
 }
 
 /// A consistent snapshot of the state that can be read while commands execute.
@@ -131,42 +42,44 @@ pub struct PinnedCut {
     now_ms: u64,
     segments: Arc<[SegmentCut]>,
     ownership: Arc<Ownership>,
-    /// Whether it serves the whole state to a recovering replica. The engine compacts less meanwhile.
-    is_long_lived: bool,
+    pinning: Pinning,
     /// Whether it was pinned during a hand-off, so that nodes may be missing.
     is_partial: bool,
     /// The segments that cannot be read, because their write-back has failed.
     corrupt: Vec<(SegmentId, Fault)>,
-    /// The files that single keys have been read from.
+    /// The files that have been read. These handles keep the records from being updated in place.
     files: Vec<OnceLock<Option<SegmentFile>>>,
     /// The pointers of pinned versions that have been overwritten. Each page of a busy collection starts at the same
     /// records, and would otherwise pass all their later versions again.
     remembered: Mutex<HashMap<KeyBuf, Pointer>>,
+    /// The latest merges that have stopped early. The next page of a range continues its merge.
+    stopped: Mutex<VecDeque<(Space, Merge)>>,
 }
 
 impl Drop for PinnedCut {
     fn drop(&mut self) {
         self.files.clear();
-        self.store.generations().unpin(&self.segments, self.is_long_lived);
+        self.store.generations().unpin(&self.segments, self.pinning == Pinning::Recovery);
     }
 }
 
 impl PinnedCut {
-    pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, is_long_lived: bool) -> PinnedCut {
-        let corrupt = store.write_back_for_pin();
+    pub(super) fn new(store: &Arc<Store>, instance: Instance, now_ms: u64, pinning: Pinning) -> PinnedCut {
+        let corrupt = if pinning == Pinning::Names { Vec::new() } else { store.write_back_for_pin() };
         let (segments, files) =
-            (store.generations().add_pin(is_long_lived), vec![OnceLock::new(); store.segments.len()]);
+            (store.generations().add_pin(pinning == Pinning::Recovery), vec![OnceLock::new(); store.segments.len()]);
         PinnedCut {
             store: Arc::clone(store),
             instance,
             now_ms,
             segments,
             ownership: store.ownership(),
-            is_long_lived,
+            pinning,
             is_partial: store.is_adopting(),
             corrupt,
             files,
             remembered: Mutex::default(),
+            stopped: Mutex::default(),
         }
     }
 
@@ -242,6 +155,31 @@ impl PinnedCut {
             .map_err(|fault| self.classify(fault))
     }
 
+    /// Executes a read-only command on a key that a walk has visited, without looking it up again. Expiry is evaluated
+    /// at `now_ms`.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn read_scanned(&self, command: &Command, found: (&[u8], Stored<'_>), now_ms: u64) -> Result<Reply, Fault> {
+        read_scanned(command, self, found, now_ms, self.store.data.format.shape.max_value_len as usize)
+            .map_err(|fault| self.classify(fault))
+    }
+
+    /// Visits the keys of a range one segment after the other, from the key `after` on. That order is the same for all
+    /// cuts of a cluster. Unlike key order, it reads only one file at a time.
+    ///
+    /// # Errors
+    /// Fails on corruption or an IO error.
+    pub fn walk_unsorted(
+        &self,
+        space: Space,
+        range: &Range,
+        after: Option<&Bytes>,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        InSpace(self, space).walk_unsorted(range, after, Reading::Records, visit)
+    }
+
     /// Returns the time of the cut, in milliseconds since the Unix epoch.
     pub fn time_ms(&self) -> u64 {
         self.now_ms
@@ -304,6 +242,58 @@ impl PinnedCut {
     }
 }
 
+/// The keys of one space in a cut.
+struct InSpace<'c>(&'c PinnedCut, Space);
+
+impl InSpace<'_> {
+    fn walk_unsorted(
+        &self,
+        range: &Range,
+        after: Option<&Bytes>,
+        reading: Reading,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        let &InSpace(cut, space) = self;
+        let first = after.map_or(0, |key| cut.store.hash(Key::new(space, key)).segment(cut.segment_count()).index());
+        for segment in first..cut.segments.len() {
+            let rest = match after {
+                Some(key) if segment == first => range.after(key.clone(), Order::Ascending),
+                _ => range.clone(),
+            };
+            if cut.segments[segment].length == 0 {
+                continue;
+            }
+            let _read_around = cut.with(segment, |installed| installed.prepare_range(space, &rest))?;
+            if Merge::new(segment..segment + 1, rest, Order::Ascending).run(self, reading, visit)? == Walk::Stop {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Segments for InSpace<'_> {
+    fn file(&self, segment: usize) -> Result<Option<(&SegmentFile, u64)>, Fault> {
+        let cut = self.0;
+        let file = match cut.files[segment].get() {
+            Some(file) => file,
+            None => cut.file(segment).map(|(file, _)| cut.files[segment].get_or_init(|| file))?,
+        };
+        Ok(file.as_ref().map(|file| (file, cut.segments[segment].length)))
+    }
+
+    fn chunk(&self, segment: usize, range: &Range, order: Order, limit: usize) -> Result<Vec<Pointer>, Fault> {
+        self.0.with(segment, |installed| {
+            installed.sort()?;
+            installed.range_pointers(self.1, range, order, limit)
+        })
+    }
+
+    fn pass_tombstone(&self, segment: usize) {
+        self.0.store.segments[segment].pass_tombstone(self.0.segments[segment].generation);
+    }
+}
+
 impl View for PinnedCut {
     fn settings(&self) -> EvaluationSettings {
         self.store.evaluation_settings()
@@ -356,15 +346,28 @@ impl RangeView for PinnedCut {
         order: Order,
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
     ) -> Result<(), Fault> {
-        let files = (0..self.segments.len()).map(|segment| self.file(segment)).collect::<Result<Vec<_>, _>>()?;
-        let chunk = |segment: usize, range: &Range, limit| {
-            self.with(segment, |installed| {
-                installed.sort()?;
-                installed.range_pointers(space, range, order, limit)
-            })
+        let mut stopped = self.stopped.lock();
+        let found = stopped.iter().position(|(other, it)| (*other, it.order, &it.rest) == (space, order, range));
+        let mut merge = match found.and_then(|at| stopped.remove(at)) {
+            Some((_, merge)) => merge,
+            None => Merge::new(0..self.segments.len(), range.clone(), order),
         };
-        let passes = |segment: usize| self.store.segments[segment].pass_tombstone(self.segments[segment].generation);
-        merge(&files, &chunk, &passes, range, order, visit)
+        drop(stopped);
+        if merge.run(&InSpace(self, space), Reading::Records, visit)? == Walk::Stop {
+            let mut stopped = self.stopped.lock();
+            stopped.truncate(MAX_STOPPED - 1);
+            stopped.push_front((space, merge));
+        }
+        Ok(())
+    }
+
+    fn walk_names(
+        &self,
+        space: Space,
+        range: &Range,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        InSpace(self, space).walk_unsorted(range, None, Reading::Heads, visit)
     }
 
     fn scan(

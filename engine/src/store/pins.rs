@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 #[derive(Default)]
 pub(super) struct Pins {
     cuts: Mutex<Vec<Arc<[SegmentCut]>>>,
-    /// The number of [long-lived](super::Store::pin_long_lived) pins.
+    /// The number of [long-lived](super::Pinning::Recovery) pins.
     long_lived: AtomicUsize,
     /// Whether a replaced generation may have been kept for a pin.
     has_kept: AtomicBool,

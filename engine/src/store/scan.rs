@@ -67,11 +67,7 @@ impl RangeView for Scanning<'_> {
                 return Ok(start);
             }
             step.read(&file, Reading::Heads, &mut |_, record| {
-                let stored = match record.head.has_field_expiry {
-                    _ if record.key.space != space => None,
-                    true => file.stored(record)?,
-                    false => record.stored_unverified().map(|stored| Stored { value: &[], ..stored }),
-                };
+                let stored = if record.key.space == space { Reading::Heads.stored(&file, record)? } else { None };
                 bytes += stored.map_or(0, |_| record.key.name.len());
                 stored.into_iter().for_each(|stored| visit(record.key.name, stored));
                 Ok(())

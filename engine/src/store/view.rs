@@ -2,13 +2,13 @@
 //! `SCAN`, which the other views share.
 
 use super::Store;
-use super::range::merge;
+use super::merge::{Merge, Segments};
 use crate::command::Ownership;
 use crate::command::{EvaluationSettings, MAX_KEY_LEN, Order, Range};
 use crate::command::{RangeView, Stored, View, Walk};
 use crate::error::Fault;
 use crate::key::{Key, KeyHash, SegmentId, Space};
-use crate::segment::SegmentGuard;
+use crate::segment::{Pointer, Reading, SegmentFile, SegmentGuard};
 use smallvec::SmallVec;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -110,6 +110,27 @@ impl View for Locked<'_> {
     }
 }
 
+/// The keys of one space in all segments.
+struct InSpace<'g, 's> {
+    guards: &'g [SegmentGuard<'s>],
+    files: Vec<Option<SegmentFile>>,
+    space: Space,
+}
+
+impl Segments for InSpace<'_, '_> {
+    fn file(&self, segment: usize) -> Result<Option<(&SegmentFile, u64)>, Fault> {
+        Ok(self.files[segment].as_ref().map(|file| (file, u64::MAX)))
+    }
+
+    fn chunk(&self, segment: usize, range: &Range, order: Order, limit: usize) -> Result<Vec<Pointer>, Fault> {
+        self.guards[segment].installed().range_pointers(self.space, range, order, limit)
+    }
+
+    fn pass_tombstone(&self, segment: usize) {
+        self.guards[segment].segment().pass_tombstone(self.guards[segment].installed().generation());
+    }
+}
+
 impl RangeView for Locked<'_> {
     fn walk(
         &self,
@@ -119,13 +140,9 @@ impl RangeView for Locked<'_> {
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
     ) -> Result<(), Fault> {
         let guards = self.all();
-        let files: Vec<_> = guards.iter().map(|guard| (guard.installed().share(), u64::MAX)).collect();
-        let chunk = |segment: usize, range: &Range, limit| {
-            guards[segment].installed().range_pointers(space, range, order, limit)
-        };
-        let passes =
-            |segment: usize| guards[segment].segment().pass_tombstone(guards[segment].installed().generation());
-        merge(&files, &chunk, &passes, range, order, visit)
+        let files = guards.iter().map(|guard| guard.installed().share()).collect();
+        let mut merge = Merge::new(0..guards.len(), range.clone(), order);
+        merge.run(&InSpace { guards, files, space }, Reading::Records, visit).map(drop)
     }
 
     fn scan(

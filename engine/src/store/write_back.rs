@@ -4,7 +4,7 @@
 //!   of those are written at once, so the counts of keys and the search for expired keys need no write-back.
 //! - **W2.** The segments hold disk space for all dirty records (S4), so a write-back cannot find the disk full.
 //! - **W3.** Whatever reads a collection's records, or replaces its head, begins with a write-back: a command with a
-//!   private tree, a cut, a pin, a walk over a range, and a hand-off's receiver. Only a key table
+//!   private tree, a cut, a pin for values, a walk over a range, and a hand-off's receiver. Only a key table
 //!   [copies the dirty tree](super::dirty_copies) instead. At any other time, a write-back changes nothing that a
 //!   command can observe.
 //!

@@ -388,7 +388,9 @@ impl Runner {
                 self.node.submit(proxy, *batch, reply);
             }
             Job::Current(batch) => self.node.when_current(batch),
-            Job::Pin(reply) => reply(self.shared.engine.store().pin(self.node.executed(), self.node.time_ms())),
+            Job::Pin(pinning, reply) => {
+                reply(self.shared.engine.store().pin_for(pinning, self.node.executed(), self.node.time_ms()))
+            }
             // The next search finds the same keys again.
             Job::Sweep(_) | Job::Reap(..) if !self.shared.admission.allows_cleanup() => {}
             Job::Sweep(sweeps) => self.node.sweep(sweeps),

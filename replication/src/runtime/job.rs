@@ -9,7 +9,7 @@ use crate::transport::Waker;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::Command;
-use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut};
+use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut, Pinning};
 use skink_engine::error::Fault;
 use std::sync::OnceLock;
 use std::thread::Thread;
@@ -109,7 +109,7 @@ impl JobQueue {
 pub(super) enum Job {
     Batch(Box<LocalBatch>, BatchReply),
     Calls(Owner, Vec<Bytes>, Option<Caller>, SubmissionReply),
-    Pin(Box<dyn FnOnce(PinnedCut) + Send>),
+    Pin(Pinning, Box<dyn FnOnce(PinnedCut) + Send>),
     Checkpoint(CheckpointReply),
     /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).
     CheckpointDone(Option<CheckpointInfo>),
@@ -140,7 +140,7 @@ impl Job {
             Job::Checkpoint(reply) => reply(Err(Refusal::Unavailable("the server is shutting down".into()))),
             Job::Current(batch) => (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
             Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
-            Job::Pin(_)
+            Job::Pin(..)
             | Job::CheckpointDone(_)
             | Job::IncomingChecked(_)
             | Job::Sweep(_)

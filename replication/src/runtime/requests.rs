@@ -7,7 +7,7 @@ use crate::constants::sizes::MAX_BODY_LEN;
 use crate::node::{ChangeReply, ReadBatch};
 use crate::paxos::MembershipChange;
 use bytes::Bytes;
-use skink_engine::engine::PinnedCut;
+use skink_engine::engine::{PinnedCut, Pinning};
 use skink_engine::position::Instance;
 use std::sync::atomic::Ordering;
 
@@ -65,15 +65,15 @@ impl Replica {
     }
 
     /// Pins a snapshot between two batches, at the ordered time. `reply` is not called if the replica stops first.
-    pub fn pin(&self, reply: impl FnOnce(PinnedCut) + Send + 'static) {
-        self.shared.jobs.push(Job::Pin(Box::new(reply)));
+    pub fn pin(&self, pinning: Pinning, reply: impl FnOnce(PinnedCut) + Send + 'static) {
+        self.shared.jobs.push(Job::Pin(pinning, Box::new(reply)));
     }
 
     /// Pins a snapshot of the current state. Call this only from a read barrier's callback, during which nothing
     /// executes.
-    pub fn pin_here(&self) -> PinnedCut {
+    pub fn pin_here(&self, pinning: Pinning) -> PinnedCut {
         let instance = Instance::new(self.shared.statistics.instance.load(Ordering::Relaxed)).unwrap_or(Instance::ZERO);
-        self.shared.engine.store().pin(instance, self.read_time().settled_ms)
+        self.shared.engine.store().pin_for(pinning, instance, self.read_time().settled_ms)
     }
 
     /// Requests a checkpoint; `reply` is called when it is durable.

@@ -34,7 +34,7 @@ pub use commands::cluster::{ClusterQuery, SlotRequest};
 pub use commands::function::{FunctionRequest, RestorePolicy};
 pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
 pub use commands::script::{ScriptName, ScriptRequest};
-pub use commands::snapshot::{KeyScan, KeySelection, SnapshotRequest};
+pub use commands::snapshot::{Contents, KeyScan, KeySelection, MAX_SCAN_FIELDS, SnapshotRequest};
 pub use commands::tracking::{TrackingMode, TrackingOptions, TrackingRequest};
 pub use commands::transaction::transaction;
 pub use error::RequestError;

@@ -188,10 +188,13 @@ impl<'a> Needs<'a> {
                 return self.and_keys_of(command);
             }
             SnapshotRequest::Scan(scan) => {
-                self.commands
-                    .extend(READ_WHERE.iter().copied().chain(scan.contents.iter().map(|it| it.info().permission)));
+                self.commands.extend(
+                    READ_WHERE.iter().copied().chain(scan.contents.types.iter().map(|it| it.info().permission)),
+                );
                 match &scan.keys {
-                    KeySelection::Range(query) => self.keys.push((Keys::of_query(query), KeyAccess::READ)),
+                    KeySelection::Range(query) | KeySelection::Unsorted { query, .. } => {
+                        self.keys.push((Keys::of_query(query), KeyAccess::READ))
+                    }
                     KeySelection::Named(keys) => {
                         self.keys.extend(keys.iter().map(|it| (Keys::One(it), KeyAccess::READ)))
                     }

@@ -21,7 +21,7 @@ pub(crate) const SCRIPT_CHECK_INTERVAL: Duration = Duration::from_millis(40);
 pub(crate) const ADMISSION_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// A client that ends its input this soon after a request has not timed out. It may still read the reply.
 pub(crate) const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
-/// How long a search runs before other range reads have their turn. Each slice starts with a seek in every segment.
+/// How long a scan runs before the others have their turn.
 pub(crate) const SEARCH_SLICE: Duration = Duration::from_millis(50);
 /// How long a search may run for a client that has ended its input. One that is still reading looks just the same as
 /// one that has left.

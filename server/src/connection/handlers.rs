@@ -477,7 +477,7 @@ impl Connection {
 
     fn read_cursor(&mut self) {
         // The user or its rules may have changed since the cursor was opened.
-        if let Err(denial) = self.auth.authorize(|| self.export.get().map(Snapshot::cursor_needs)) {
+        if let Err(denial) = self.auth.authorize(|| self.export.get().and_then(Snapshot::cursor_needs)) {
             self.record_denial(&denial);
             return self.pipeline.error(self.auth.explain(&denial));
         }
@@ -495,9 +495,13 @@ impl Connection {
                 pipeline.output_mut().write_logged(replica, result.map_err(WriteError::from), &shape, Access::Read);
             }
             OperationResult::Redirected(options) => pipeline.frame(&self.tracking.turn_on(*options, Target::Remote)),
-            OperationResult::Exported(snapshot, reply, shape) => {
+            OperationResult::Exported(snapshot, reply) => {
                 self.export.keep(snapshot);
-                pipeline.output_mut().write_read(replica, Ok(reply), &shape);
+                pipeline.output_mut().write_read(replica, Ok(reply), &Shape::Plain);
+            }
+            OperationResult::Page(snapshot, parts) => {
+                snapshot.into_iter().for_each(|snapshot| self.export.keep(snapshot));
+                pipeline.output_mut().write_page(&parts);
             }
             OperationResult::Transferred(transfer, frame) => {
                 self.backup.keep(transfer);

@@ -19,7 +19,7 @@ use crate::resp::Frame;
 use crate::util::blocking::run_blocking;
 use crate::util::log_limiter::LogLimiter;
 use skink_engine::command::{Command, CommandError, Ownership, Plan, Reply, WriteKind};
-use skink_engine::engine::{Engine, PinnedCut};
+use skink_engine::engine::{Engine, PinnedCut, Pinning};
 use skink_engine::env::memory::{self, Purpose};
 use skink_engine::error::decoding_problem;
 use skink_replication::batch::admission::{Basis, Denial, Reservation};
@@ -176,7 +176,7 @@ impl Host for Mover {
     }
 
     async fn pin(&self) -> Result<PinnedCut, MoveError> {
-        let pinned = barrier::pin(Arc::clone(&self.context.server.replica), false).await;
+        let pinned = barrier::pin(Arc::clone(&self.context.server.replica), Pinning::Everything, false).await;
         Ok(pinned.unwrap_or(Err(Refusal::ShuttingDown)).map_err(StepError::from)?)
     }
 

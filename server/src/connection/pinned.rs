@@ -3,8 +3,8 @@
 //! A connection keeps the pin in a [lease]. The reads block, so it moves the pin to another thread for each, and gets it
 //! back with the result.
 
-mod key_scan;
 pub(super) mod lease;
+pub(super) mod rows;
 pub(super) mod scan;
 pub(super) mod snapshot;
 pub(super) mod transfer;

@@ -4,7 +4,7 @@ use super::stall::StallErrors;
 use crate::config::timeouts::STALL_CHECK_INTERVAL;
 use parking_lot::Mutex;
 use skink_engine::command::Settings;
-use skink_engine::engine::PinnedCut;
+use skink_engine::engine::{PinnedCut, Pinning};
 use skink_replication::batch::Refusal;
 use skink_replication::node::{ReadBatch, ReadSet, ReadView, ReadyReads};
 use skink_replication::runtime::Replica;
@@ -55,18 +55,22 @@ pub(crate) async fn unless_stalled<T, E>(
 }
 
 /// Pins a cut between two batches. The cut is up to date unless `is_stale` is set.
-pub(crate) async fn pin(replica: Arc<Replica>, is_stale: bool) -> Result<Result<PinnedCut, Refusal>, RecvError> {
+pub(crate) async fn pin(
+    replica: Arc<Replica>,
+    pinning: Pinning,
+    is_stale: bool,
+) -> Result<Result<PinnedCut, Refusal>, RecvError> {
     if is_stale && replica.has_all_segments() || replica.is_current() {
         let (sender, pinned) = oneshot::channel();
         match replica.keeps_clients_waiting() {
             Some(duration) => drop(sender.send(Err(StallErrors::of(duration).refused))),
-            None => replica.pin(move |cut| drop(sender.send(Ok(cut)))),
+            None => replica.pin(pinning, move |cut| drop(sender.send(Ok(cut)))),
         }
         unless_stalled(replica, pinned, |errors| errors.refused).await
     } else {
         // Pin inside the barrier's callback, because commands may execute out of order afterwards.
         let pins = Arc::clone(&replica);
-        read_barrier(replica, ReadSet::Everything, false, move |_| pins.pin_here()).await
+        read_barrier(replica, ReadSet::Everything, false, move |_| pins.pin_here(pinning)).await
     }
 }
 

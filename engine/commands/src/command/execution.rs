@@ -8,6 +8,7 @@ pub(super) mod attempt;
 
 // Several commands as one.
 pub(super) mod key_table;
+pub(super) mod scanned;
 pub(super) mod stepwise;
 mod transaction;
 pub(super) mod write_set;

@@ -18,7 +18,7 @@ use crate::core::{Core, SMALL_BACKLOG};
 use crate::node::donor::chunk_reader::{ChunkQuery, ChunkReader, ChunkResult};
 use crate::node::donor::throttle::RecoveryThrottle;
 use crate::paxos::ReplicaId;
-use skink_engine::engine::PinnedCut;
+use skink_engine::engine::{PinnedCut, Pinning};
 use skink_engine::error::Fault;
 use skink_engine::key::KeyHash;
 use skink_engine::position::Instance;
@@ -232,7 +232,7 @@ impl HandoffDonor {
             return Some(Handoff::Refused);
         }
         let time_ms = core.execution.progress().time_ms;
-        let cut = core.cx.engine.store().pin_long_lived(executed, time_ms);
+        let cut = core.cx.engine.store().pin_for(Pinning::Recovery, executed, time_ms);
         self.cuts.insert(peer, DonatedCut::new(cut, core.cx.now));
         tracing::info!(%peer, instance = %executed, missing, "serving hand-off to a recovering replica");
         let (record, settings) = (Box::new(record_of_cut(core)), core.cx.engine.store().settings());

@@ -247,7 +247,10 @@ pub enum ExportRequest {
     /// `STATEMENT CLOSE` or `EXPORT END`.
     End,
     /// `EXPORT BEGIN`: pin a cut for this connection, and answer with the key count of each database.
-    Begin,
+    Begin {
+        /// Whether rows also have the expiries of fields, and the groups of streams.
+        has_details: bool,
+    },
     /// `EXPORT NEXT`: answer with a database's next [rows](Shape::Rows) after this key, or from the start.
     Next(Space, Option<Bytes>),
     /// `EXPORT READ`: evaluate a read-only command on the pinned cut.

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use skink_engine::command::{
     Command, CommandError, DatabaseCommand, KeyGrowth, KeyspaceCommand, MAX_EFFECTS, Plan, RangeView, Reply,
 };
-use skink_engine::engine::{PinnedCut, Store};
+use skink_engine::engine::{PinnedCut, Pinning, Store};
 use skink_engine::env::memory::MemoryBudget;
 use skink_engine::key::{Space, record_len};
 use skink_replication::batch::admission::{Basis, Denial, Reservation};
@@ -94,7 +94,7 @@ impl Flush {
     }
 
     async fn pin(&self) -> Result<PinnedCut, StepError> {
-        let pinned = barrier::pin(Arc::clone(&self.context.server.replica), false).await;
+        let pinned = barrier::pin(Arc::clone(&self.context.server.replica), Pinning::Everything, false).await;
         Ok(pinned.unwrap_or(Err(Refusal::ShuttingDown))?)
     }
 

@@ -414,8 +414,9 @@ impl Router<'_> {
         self.pipeline.calls_mut().note_access(Access::Read);
         if self.has_quorum(self.may_read_stale()) {
             let (is_stale, stopwatch) = (self.reads_stale(), self.pipeline.calls_mut().stopwatch());
-            let bytes = search.size();
-            self.pipeline.start_search(search::in_one_reply(self.context, search, rows, is_stale, stopwatch), bytes);
+            let (bytes, version) = (search.size(), self.pipeline.output_mut().version());
+            let operation = search::in_one_reply(self.context, search, rows, is_stale, version, stopwatch);
+            self.pipeline.start_search(operation, bytes);
         }
     }
 

@@ -8,7 +8,8 @@ use crate::connection::pinned::scan::{PageLimits, Scan, Stop};
 use crate::connection::pipeline::operation::{self, Operation, OperationResult, run_slice, slice_permit};
 use crate::connection::thread::ThreadContext;
 use crate::redis::{Shape, result_too_large};
-use crate::statement::Search;
+use crate::resp::{Frame, ProtocolVersion};
+use crate::statement::{Search, SearchOutput};
 use skink_engine::command::MAX_RANGE_LIMIT;
 use skink_engine::engine::PinnedCut;
 use skink_replication::types::metrics::Stopwatch;
@@ -16,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// The limits of a single reply, which are those of other range reads.
-const ONE_REPLY: PageLimits = PageLimits { rows: MAX_RANGE_LIMIT as usize, bytes: 32 << 20 };
+const ONE_REPLY: PageLimits = PageLimits { rows: MAX_RANGE_LIMIT as usize, bytes: 32 << 20, is_only_page: true };
 
 /// A search without a cursor.
 struct Running {
@@ -31,10 +32,13 @@ pub(crate) fn in_one_reply(
     search: Search,
     rows: bool,
     is_stale: bool,
+    version: ProtocolVersion,
     stopwatch: Stopwatch,
 ) -> Operation {
     let context = Rc::clone(context);
-    Box::pin(async move { run(&context, search, rows, is_stale, &stopwatch).await.unwrap_or_else(|failure| failure) })
+    Box::pin(async move {
+        run(&context, search, rows, is_stale, version, &stopwatch).await.unwrap_or_else(|failure| failure)
+    })
 }
 
 /// Each pinned cut keeps replaced files on disk, so only a few searches may keep theirs beyond the first slice. The
@@ -44,6 +48,7 @@ async fn run(
     search: Search,
     rows: bool,
     is_stale: bool,
+    version: ProtocolVersion,
     stopwatch: &Stopwatch,
 ) -> Result<OperationResult, OperationResult> {
     let clock = operation::settle_time(context, is_stale).await?;
@@ -54,21 +59,20 @@ async fn run(
             Ok(running) => running,
             Err(_) => {
                 let (cut, now_ms) = operation::pin_with_time(&context.server.replica, is_stale, clock).await?;
-                Box::new(Running { scan: Scan::new(search.clone(), ONE_REPLY), cut, now_ms })
+                Box::new(Running { scan: Scan::of_search(search.clone(), rows, ONE_REPLY), cut, now_ms })
             }
         };
-        let advance = |running: &mut Running| running.scan.advance(&running.cut, running.now_ms);
+        let advance = move |running: &mut Running| running.scan.advance(&running.cut, running.now_ms, version);
         let (mut running, stop) = run_slice(running, permit, stopwatch, advance).await?;
         let result = match stop {
-            Stop::Paused => None,
-            Stop::PageFull => Some(OperationResult::Frame(result_too_large(
-                running.scan.keys().len(),
-                running.scan.keys().last().map_or(&[], |key| key),
-            ))),
-            Stop::Finished => {
-                let (reply, shape) = running.scan.take_reply(rows);
-                Some(OperationResult::LocalRead(Ok(reply), shape))
+            Stop::Paused(_) => None,
+            Stop::PageFull(last) => {
+                Some(OperationResult::Frame(result_too_large(running.scan.take_page().rows, &last)))
             }
+            Stop::Finished if search.output == SearchOutput::Count => {
+                Some(OperationResult::Frame(Frame::Integer(running.scan.take_page().rows as i64)))
+            }
+            Stop::Finished => Some(OperationResult::Page(None, running.scan.take_page().into_reply(version, |_| ()))),
             Stop::Failed(error) => Some(OperationResult::LocalRead(error, Shape::Plain)),
         };
         // The lease releases the cut on another thread.

@@ -1,40 +1,47 @@
-//! The progress of a [`Search`] through a pinned cut. It holds one page of rows and one field at a time. A search finds
-//! the hashes whose fields meet some conditions. Each call of `Scan::advance` runs it for one time *slice*.
+//! The scan of a pinned state, which serves queries, exports, cursors and searches by fields. It finds the keys that
+//! clients can see, and collects their [rows](super::rows) in pages. Each call of `Scan::advance` runs it for one
+//! *slice* of time.
 
+use super::rows::{Found, Layout};
 use crate::config::timeouts::SEARCH_SLICE;
-use crate::redis::Shape;
-use crate::statement::{Search, SearchOutput};
-use bytes::Bytes;
-use skink_engine::command::family::hash::HashOperation;
-use skink_engine::command::{
-    Action, Command, CommandError, HashCommand, Order, Pattern, Range, RangeView, ReadTime, Reply, RowCommand,
-    RowOperation, Stored, Walk,
-};
+use crate::redis::KeySelection;
+use crate::resp::{ProtocolVersion, ReplyWriter};
+use crate::statement::{FieldCondition, Predicate, Search, SearchOutput};
+use bytes::{Bytes, BytesMut};
+use skink_engine::command::{CommandError, Matcher, Order, Pattern, RangeView, Reply, Stored, View, Walk};
 use skink_engine::engine::PinnedCut;
 use skink_engine::env::memory::{self, Purpose};
 use skink_engine::error::Fault;
-use skink_engine::key::ValueType;
+use skink_engine::key::{Key, Space, ValueType};
 use std::ops::Bound;
 use std::time::Instant;
 
-/// What each field adds to the bytes of a page, even if it is missing. This bounds the cells of a wide result.
-const FIELD_OVERHEAD: usize = 16;
+/// A slice looks at the clock after this much work, in units of about a nanosecond. However busy the server is, it
+/// therefore examines a thousand small keys.
+const WORK_PER_CHECK: usize = 1 << 20;
+const WORK_PER_KEY: usize = 1 << 10;
 
-/// A page is full once it has this many rows, or bytes of keys and fields.
+/// A page is full once it has this many rows, or bytes of keys and values.
 #[derive(Clone, Copy)]
 pub(crate) struct PageLimits {
     pub(crate) rows: usize,
     pub(crate) bytes: usize,
+    /// Whether there is no further page, so that the scan goes on to see if any row is left over.
+    pub(crate) is_only_page: bool,
+}
+
+impl PageLimits {
+    pub(crate) const USUAL: PageLimits = PageLimits { rows: 8192, bytes: 512 << 10, is_only_page: false };
 }
 
 /// Why a slice has ended.
 pub(crate) enum Stop {
-    /// Its time is over.
-    Paused,
-    /// Another row matches, but the page is full.
-    PageFull,
+    /// Its time was over at this key.
+    Paused(Bytes),
+    /// The page is full, and ends with this key.
+    PageFull(Bytes),
     Finished,
-    /// The search ends with this error.
+    /// The scan ends with this error.
     Failed(Result<Reply, Fault>),
 }
 
@@ -44,168 +51,193 @@ impl From<CommandError> for Stop {
     }
 }
 
-/// The progress of a search. All its slices must read the same cut at the same time.
-pub(crate) struct Scan {
-    search: Search,
-    limits: PageLimits,
-    /// The keys that remain, and the number of conditions that the first of them has already met.
-    rest: Range,
-    conditions_met: usize,
-    /// The hashes found so far, and the number at which the search ends.
-    found: u64,
-    max_found: u64,
-    page: Page,
+/// Rows that have not been returned yet.
+#[derive(Default)]
+pub(crate) struct Page {
+    pub(crate) rows: usize,
+    encoded: BytesMut,
+    /// The bytes of their keys and values.
+    bytes: usize,
+    /// The last key, once the page is full.
+    last: Option<Bytes>,
 }
 
-/// The rows that have not been returned yet.
-#[derive(Default)]
-struct Page {
-    keys: Vec<Bytes>,
-    /// A [`Reply::Collection`] for each key.
-    hashes: Vec<Reply>,
-    bytes: usize,
+impl Page {
+    /// Returns the parts of a reply: what `introduce` writes, and an array of the rows.
+    pub(crate) fn into_reply(
+        self,
+        version: ProtocolVersion,
+        introduce: impl FnOnce(&mut ReplyWriter<'_>),
+    ) -> [Bytes; 2] {
+        let mut start = BytesMut::new();
+        let mut writer = ReplyWriter::new(&mut start, version);
+        introduce(&mut writer);
+        writer.array(self.rows);
+        [start.freeze(), self.encoded.freeze()]
+    }
+}
+
+/// The progress of a scan. All its slices must read the same cut at the same time.
+pub(crate) struct Scan {
+    database: Space,
+    /// The keys. Only a sorted range continues in later slices.
+    keys: KeySelection,
+    /// In a search, which finds only hashes: its conditions, and how many of them the next key has already met.
+    conditions: Option<Vec<FieldCondition>>,
+    conditions_met: usize,
+    layout: Layout,
+    limits: PageLimits,
+    /// The most rows that may follow.
+    left: u64,
+    page: Page,
 }
 
 /// What one slice reads, and for how long.
 struct Slice<'a> {
     cut: &'a PinnedCut,
     now_ms: u64,
+    version: ProtocolVersion,
+    matcher: Option<Matcher>,
     deadline: Instant,
+    /// The work since the last look at the clock.
+    work: usize,
 }
 
 impl Slice<'_> {
-    fn read(&self, command: &Command) -> Result<Reply, Stop> {
-        let reply =
-            self.cut.read_local(command, ReadTime::at(self.now_ms)).map_err(|fault| Stop::Failed(Err(fault)))?;
-        match reply.expect("no expiry is uncertain at a settled time") {
-            Reply::Failed(error) => Err(error.into()),
-            reply => Ok(reply),
+    fn pause_if_over(&mut self, key: &[u8]) -> Result<(), Stop> {
+        if self.work < WORK_PER_CHECK {
+            return Ok(());
         }
-    }
-
-    fn is_over(&self) -> bool {
-        Instant::now() >= self.deadline
+        self.work = 0;
+        if Instant::now() < self.deadline { Ok(()) } else { Err(Stop::Paused(Bytes::copy_from_slice(key))) }
     }
 }
 
 impl Scan {
-    pub(crate) fn new(search: Search, limits: PageLimits) -> Scan {
-        let max_found = if search.keys.limit == u32::MAX { u64::MAX } else { search.keys.limit.into() };
-        let rest = search.keys.narrowed();
-        Scan { search, limits, rest, conditions_met: 0, found: 0, max_found, page: Page::default() }
+    /// Starts a scan. The limit of a range counts the rows of all pages, and is `u32::MAX` for none.
+    pub(crate) fn new(database: Space, keys: KeySelection, layout: Layout, limits: PageLimits) -> Scan {
+        let left = keys.query().filter(|query| query.limit != u32::MAX).map_or(u64::MAX, |query| query.limit.into());
+        Scan { database, keys, conditions: None, conditions_met: 0, layout, limits, left, page: Page::default() }
     }
 
-    pub(crate) fn search(&self) -> &Search {
-        &self.search
+    /// Starts a search. Without `has_versions`, a row is only a key and its value.
+    pub(crate) fn of_search(search: Search, has_versions: bool, limits: PageLimits) -> Scan {
+        let layout = match search.output {
+            SearchOutput::Count => Layout::Count,
+            SearchOutput::Records => Layout::Record { fields: None, has_versions },
+            SearchOutput::Fields(fields) => Layout::Record { fields: Some(fields), has_versions },
+        };
+        let scan = Scan::new(search.database, KeySelection::Range(search.keys), layout, limits);
+        Scan { conditions: Some(search.conditions), ..scan }
     }
 
-    /// Runs one slice, with expiry evaluated at `now_ms`. It always makes progress unless the page is full.
-    pub(crate) fn advance(&mut self, cut: &PinnedCut, now_ms: u64) -> Stop {
+    pub(crate) fn take_page(&mut self) -> Page {
+        std::mem::take(&mut self.page)
+    }
+
+    /// Runs one slice, with expiry evaluated at `now_ms`.
+    pub(crate) fn advance(&mut self, cut: &PinnedCut, now_ms: u64, version: ProtocolVersion) -> Stop {
         if let Err(error) = cut.ownership().check_confirmed() {
             return error.into();
         }
-        let stop = if self.found == self.max_found { Stop::Finished } else { self.walk(cut, now_ms) };
-        if let Stop::Finished = stop {
-            self.max_found = self.found;
-        }
-        stop
-    }
-
-    fn walk(&mut self, cut: &PinnedCut, now_ms: u64) -> Stop {
-        let matcher = self.search.keys.pattern.as_ref().map(Pattern::matcher);
-        let slice = Slice { cut, now_ms, deadline: Instant::now() + SEARCH_SLICE };
-        let (range, order, mut stop) = (self.rest.clone(), self.search.keys.order, Stop::Finished);
-        let walked = cut.walk(self.search.database, &range, order, &mut |key, stored| {
-            let is_candidate = stored.value_type == ValueType::Hash
-                && stored.is_visible_at(now_ms)
-                && matcher.as_ref().is_none_or(|matcher| matcher.matches(key));
-            let shown = is_candidate.then(|| cut.ownership().shown(key, stored)).flatten();
-            let examined = shown.map_or(Ok(()), |stored| self.examine(&slice, Bytes::copy_from_slice(key), stored));
-            let next = match examined {
-                Ok(()) if !slice.is_over() => return Walk::On,
-                Ok(()) => Bound::Excluded(Bytes::copy_from_slice(key)),
-                Err(_) => Bound::Included(Bytes::copy_from_slice(key)),
-            };
-            match order {
-                Order::Ascending => self.rest.start = next,
-                Order::Descending => self.rest.end = next,
-            }
-            stop = examined.err().unwrap_or(Stop::Paused);
+        let (keys, database, mut stop) = (self.keys.clone(), self.database, Stop::Finished);
+        let matcher = keys.query().and_then(|query| query.pattern.as_ref()).map(Pattern::matcher);
+        let mut slice = Slice { cut, now_ms, version, matcher, deadline: Instant::now() + SEARCH_SLICE, work: 0 };
+        let is_finished = self.left == 0;
+        let mut visit = |key: &[u8], stored: Stored<'_>| {
+            let Err(end) = self.examine(&mut slice, key, stored) else { return Walk::On };
+            stop = end;
             Walk::Stop
-        });
+        };
+        let walked = match &keys {
+            _ if is_finished => Ok(()),
+            KeySelection::Range(query) => cut.walk(database, &query.narrowed(), query.order, &mut visit),
+            KeySelection::Unsorted { query, after } => {
+                cut.walk_unsorted(database, &query.narrowed(), after.as_ref(), &mut visit)
+            }
+            KeySelection::Named(keys) => look_up(cut, database, keys, &mut visit),
+        };
+        match (&stop, &mut self.keys) {
+            (Stop::Finished, _) => self.left = 0,
+            (Stop::Paused(key) | Stop::PageFull(key), KeySelection::Range(query)) => {
+                let next = if self.conditions_met > 0 { Bound::Included } else { Bound::Excluded }(key.clone());
+                *if query.order == Order::Ascending { &mut query.range.start } else { &mut query.range.end } = next;
+            }
+            _ => {}
+        }
         walked.map_or_else(|fault| Stop::Failed(Err(fault)), |()| stop)
     }
 
-    /// Adds a hash to the result if it meets the conditions. One condition on a long field can take a whole slice, so
-    /// this may stop between two of them.
-    fn examine(&mut self, slice: &Slice<'_>, key: Bytes, stored: Stored<'_>) -> Result<(), Stop> {
-        while let Some(condition) = self.search.conditions.get(self.conditions_met) {
-            let operation = HashOperation::Get { field: condition.field.clone() };
-            let reply = slice.read(&self.command(HashCommand { key: key.clone(), operation }))?;
-            if !condition.predicate.accepts(if let Reply::Bytes(value) = &reply { Some(value) } else { None }) {
-                self.conditions_met = 0;
-                return Ok(());
+    /// Adds the row of a key that has not expired, belongs to this shard, and is wanted.
+    fn examine(&mut self, slice: &mut Slice<'_>, key: &[u8], stored: Stored<'_>) -> Result<(), Stop> {
+        let (is_match, work) = slice.matcher.as_ref().map_or((true, 0), |matcher| matcher.examine(key));
+        slice.work += WORK_PER_KEY + key.len() + stored.value.len() + work as usize;
+        if is_match
+            && stored.is_visible_at(slice.now_ms)
+            && let Some(Stored { revision, .. }) = slice.cut.ownership().shown(key, stored)
+        {
+            let found = Found { cut: slice.cut, database: self.database, now_ms: slice.now_ms, key, stored, revision };
+            if self.meets_conditions(slice, &found)? {
+                self.add_row(slice, &found)?;
+            }
+        }
+        slice.pause_if_over(key)
+    }
+
+    /// One condition on a long field can take a whole slice, so this may pause between two of them.
+    fn meets_conditions(&mut self, slice: &mut Slice<'_>, found: &Found<'_>) -> Result<bool, Stop> {
+        let Some(conditions) = &self.conditions else { return Ok(true) };
+        if found.stored.value_type != ValueType::Hash {
+            return Ok(false);
+        }
+        while let Some(FieldCondition { field, predicate }) = conditions.get(self.conditions_met) {
+            let value = found.field(field)?;
+            let passes = if let Predicate::Like(pattern) = predicate { 1 + pattern.len() / 8 } else { 1 };
+            slice.work += WORK_PER_KEY / 4 + passes * value.as_ref().map_or(0, Bytes::len);
+            if !predicate.accepts(value.as_deref()) {
+                break;
             }
             self.conditions_met += 1;
-            if slice.is_over() {
-                return Err(Stop::Paused);
-            }
+            slice.pause_if_over(found.key)?;
         }
-        self.add_row(slice, key, stored)?;
-        self.conditions_met = 0;
-        self.found += 1;
-        if self.found == self.max_found { Err(Stop::Finished) } else { Ok(()) }
+        Ok(std::mem::take(&mut self.conditions_met) == conditions.len())
     }
 
-    fn add_row(&mut self, slice: &Slice<'_>, key: Bytes, stored: Stored<'_>) -> Result<(), Stop> {
-        if self.page.keys.len() == self.limits.rows || self.page.bytes >= self.limits.bytes {
-            return Err(Stop::PageFull);
+    fn add_row(&mut self, slice: &mut Slice<'_>, found: &Found<'_>) -> Result<(), Stop> {
+        let (page, limits) = (&mut self.page, self.limits);
+        if let Some(last) = &page.last {
+            return Err(Stop::PageFull(last.clone()));
         }
-        let (hash, field_count) = match &self.search.output {
-            SearchOutput::Count => return Ok(()),
-            SearchOutput::Records if stored.field_expiry().has_begun(slice.now_ms) => {
-                // Only a command can count the fields that are left.
-                let operation = RowOperation::Elements { types: Vec::new(), order: Order::Ascending, limit: None };
-                (slice.read(&self.command(RowCommand { key: key.clone(), operation }))?, 0)
-            }
-            SearchOutput::Records => {
-                (Reply::Collection { entry: Box::new(stored.to_entry(&key, false)), elements: None }, 0)
-            }
-            SearchOutput::Fields(fields) => {
-                let operation = RowOperation::Get { fields: fields.clone() };
-                (slice.read(&self.command(RowCommand { key: key.clone(), operation }))?, fields.len())
-            }
+        let Some(row) = self.layout.read(found)? else {
+            slice.work += found.stored.collection().map_or(0, |head| head.data_len as usize);
+            return Ok(());
         };
-        let bytes = self.page.bytes + key.len() + hash.data_len() + field_count * FIELD_OVERHEAD;
-        memory::claim_growth(Purpose::Request, self.page.bytes, bytes).map_err(CommandError::OutOfMemory)?;
-        self.page.bytes = bytes;
-        self.page.keys.push(key);
-        self.page.hashes.push(hash);
-        Ok(())
-    }
-
-    fn command(&self, action: impl Into<Action>) -> Command {
-        Command::new(self.search.database, action.into())
-    }
-
-    /// Returns the keys of the page's rows.
-    pub(crate) fn keys(&self) -> &[Bytes] {
-        &self.page.keys
-    }
-
-    /// Returns the page as a reply, or the count. Without `rows`, a row is only a key and its value.
-    pub(crate) fn take_reply(&mut self, rows: bool) -> (Reply, Shape) {
-        let Page { keys, hashes, .. } = std::mem::take(&mut self.page);
-        if self.search.output == SearchOutput::Count {
-            return (Reply::count(self.found), Shape::Plain);
+        let bytes = page.bytes + row.len();
+        memory::claim_growth(Purpose::Request, page.bytes, bytes).map_err(CommandError::OutOfMemory)?;
+        slice.work += row.len();
+        row.write(&mut ReplyWriter::new(&mut page.encoded, slice.version));
+        (page.rows, page.bytes, self.left) = (page.rows + 1, bytes, self.left - 1);
+        if !matches!(self.layout, Layout::Count) && (page.rows >= limits.rows || page.bytes >= limits.bytes) {
+            page.last = Some(Bytes::copy_from_slice(found.key));
         }
-        if rows {
-            return (Reply::Array(hashes), Shape::RowsOf(keys));
+        match &page.last {
+            _ if self.left == 0 => Err(Stop::Finished),
+            Some(last) if !limits.is_only_page => Err(Stop::PageFull(last.clone())),
+            _ => Ok(()),
         }
-        let pair = |(key, hash)| match hash {
-            Reply::Collection { elements: Some(values), .. } => Reply::Array(vec![Reply::Bytes(key), *values]),
-            summary => Reply::Array(vec![Reply::Bytes(key), summary]),
-        };
-        (Reply::Array(keys.into_iter().zip(hashes).map(pair).collect()), Shape::Plain)
     }
+}
+
+fn look_up(
+    cut: &PinnedCut,
+    database: Space,
+    keys: &[Bytes],
+    visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+) -> Result<(), Fault> {
+    for key in keys {
+        if cut.stored(Key::new(database, key))?.is_some_and(|stored| visit(key, stored) == Walk::Stop) {
+            break;
+        }
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! An operation is a future that the pipeline polls, and whose result `Connection::finish_operation` handles. This file
 //! also has the common ones: the waits of a write, the reads on a pinned cut or through the log, the count of keys, and
-//! the time slices of a search. A `Shape` says how a reply is presented to the client.
+//! the time slices of a scan. A `Shape` says how a reply is presented to the client.
 //!
 //! `pin` and `read_barrier` return two nested results. The outer error means that the replica has stopped.
 
@@ -19,9 +19,9 @@ use crate::proxy::{Mailbox, uses_local_clock};
 use crate::redis::{PubSubRequest, Shape, TrackingOptions};
 use crate::resp::Frame;
 use crate::util::blocking::run_blocking;
-use skink_engine::command::ReadTime;
-use skink_engine::command::{Demand, Plan, Precondition, Reply};
-use skink_engine::engine::PinnedCut;
+use bytes::Bytes;
+use skink_engine::command::{Action, DatabaseCommand, Demand, Plan, Precondition, ReadTime, Reply};
+use skink_engine::engine::{PinnedCut, Pinning};
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
 use skink_engine::position::Instance;
@@ -69,8 +69,10 @@ pub(crate) enum OperationResult {
     LocalRead(Result<Reply, Fault>, Shape),
     /// The result of a read through the replicated log, and its reply shape.
     LoggedRead(Result<Reply, Refusal>, Shape),
-    /// A reply of an export that continues, its shape, and the snapshot to keep for the next request.
-    Exported(Box<Snapshot>, Reply, Shape),
+    /// A reply of an export that continues, and the snapshot to keep for the next request.
+    Exported(Box<Snapshot>, Reply),
+    /// The snapshot to keep, if any, and the encoded parts of a page of a scan.
+    Page(Option<Box<Snapshot>>, [Bytes; 2]),
     /// A reply of a backup that continues, and the transfer to keep for the next request.
     Transferred(Box<Transfer>, Frame),
     /// A reply.
@@ -187,8 +189,12 @@ pub(crate) fn read_pinned(
         // `is_settled` is set once the ordered time has been advanced for this read. `awaited` is a permit that an
         // earlier turn of the loop has waited for.
         let (mut is_settled, mut awaited) = (false, None);
+        let pinning = match plan.command().action {
+            Action::Database(DatabaseCommand::ListRange(_) | DatabaseCommand::CountRange(_)) => Pinning::Names,
+            _ => Pinning::Everything,
+        };
         loop {
-            let cut = match pin(Arc::clone(replica), is_stale).await {
+            let cut = match pin(Arc::clone(replica), pinning, is_stale).await {
                 Ok(Ok(cut)) => cut,
                 Ok(Err(refusal)) => return OperationResult::Refused(refusal),
                 Err(_) => return OperationResult::Close,
@@ -251,7 +257,7 @@ pub(crate) async fn pin_with_time(
     is_stale: bool,
     clock: ExpiryClock,
 ) -> Result<(PinnedCut, u64), OperationResult> {
-    let pinned = pin(Arc::clone(replica), is_stale).await.map_err(|_| OperationResult::Close)?;
+    let pinned = pin(Arc::clone(replica), Pinning::Everything, is_stale).await.map_err(|_| OperationResult::Close)?;
     let cut = pinned.map_err(OperationResult::Refused)?;
     let now_ms = match clock {
         ExpiryClock::Ordered => cut.time_ms(),
@@ -294,7 +300,7 @@ pub(crate) fn count(replica: &Arc<Replica>, database: Space, shape: Shape, is_st
     })
 }
 
-/// Waits for the turn of a search's slice.
+/// Waits for the turn of a scan's slice.
 pub(crate) async fn slice_permit(context: &ThreadContext) -> Option<OwnedSemaphorePermit> {
     Arc::clone(&context.server.search_slices).acquire_owned().await.ok()
 }
@@ -304,7 +310,7 @@ pub(crate) async fn run_slice<T: Send + 'static>(
     mut state: Box<T>,
     permit: Option<OwnedSemaphorePermit>,
     stopwatch: &Stopwatch,
-    advance: fn(&mut T) -> Stop,
+    advance: impl FnOnce(&mut T) -> Stop + Send + 'static,
 ) -> Result<(Box<T>, Stop), OperationResult> {
     let stopwatch = stopwatch.clone();
     let slice = run_blocking(move || {

@@ -16,7 +16,7 @@ use crate::net::socket::Socket;
 use crate::proxy::errors::{refusal_text, report_fault, write_error_text};
 use crate::redis::Shape;
 use crate::resp::{ProtocolVersion, ReplyWriter};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use skink_engine::command::{Access, CommandError, Reply};
 use skink_engine::env::memory::{self, CLAIM_STEP, OutOfMemory, Purpose, SMALL_BUFFER};
 use skink_engine::error::Fault;
@@ -232,13 +232,31 @@ impl Output {
 
     /// Writes the reply to a local read if there is memory for it. [`Output::finish_read`] must follow.
     pub(crate) fn encode_read(&mut self, reply: Reply, shape: &Shape) {
-        let (start, len) = (self.len(), reply.data_len());
+        if self.make_room(reply.data_len()) {
+            self.encode(reply, shape);
+        }
+    }
+
+    /// Writes the encoded parts of a page of a scan, if there is memory for them.
+    pub(crate) fn write_page(&mut self, parts: &[Bytes]) {
+        let start = self.len();
+        if self.make_room(parts.iter().map(Bytes::len).sum()) {
+            parts.iter().for_each(|part| self.write_encoded(part));
+        }
+        self.claim_reply(start, Access::Read);
+    }
+
+    /// Returns whether there is memory for a read's reply of `len` bytes, and otherwise writes an error in its place.
+    #[inline]
+    fn make_room(&mut self, len: usize) -> bool {
+        let start = self.len();
         if len > MAX_OUTPUT && self.grow_by(len).is_err() {
             self.discard(start);
-            return self.refuse(OUT_OF_REPLY_MEMORY);
+            self.refuse(OUT_OF_REPLY_MEMORY);
+            return false;
         }
         self.buffer.truncate(start);
-        self.encode(reply, shape);
+        true
     }
 
     /// Appends `len` zeros. Each step is touched as soon as it is claimed, because the claims of other threads see only

@@ -82,7 +82,7 @@ pub(super) async fn queues(server: &Arc<ServerContext>) -> Result<Value, Unreada
         return Err(Unreadable("this replica is recovering or stalled".into()));
     }
     let (sender, pinned) = oneshot::channel();
-    replica.pin(move |cut| drop(sender.send(cut)));
+    replica.pin(skink_engine::engine::Pinning::Everything, move |cut| drop(sender.send(cut)));
     let cut = pinned.await.map_err(|_| Unreadable("this replica is stopping".into()))?;
     let server = Arc::clone(server);
     let rows = run_blocking(move || {

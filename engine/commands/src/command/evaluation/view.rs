@@ -169,6 +169,16 @@ pub trait RangeView {
         visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
     ) -> Result<(), Fault>;
 
+    /// Like [`RangeView::walk`], in any order. A version need have its value only if that says when fields expire.
+    fn walk_names(
+        &self,
+        space: Space,
+        range: &Range,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        self.walk(space, range, Order::Ascending, visit)
+    }
+
     /// Visits about `limit` keys of one space from `cursor`, in a stable, implementation-defined order, or fewer if it
     /// passes many records of other spaces or the keys are long. Returns the next cursor, or 0 at the end.
     ///

@@ -157,6 +157,15 @@ impl RangeView for ObservedView<'_> {
         all_keys(self.view).walk(space, range, order, &mut |key, stored| visit(key, self.show(stored)))
     }
 
+    fn walk_names(
+        &self,
+        space: Space,
+        range: &Range,
+        visit: &mut dyn FnMut(&[u8], Stored<'_>) -> Walk,
+    ) -> Result<(), Fault> {
+        all_keys(self.view).walk_names(space, range, &mut |key, stored| visit(key, self.show(stored)))
+    }
+
     fn scan(
         &self,
         space: Space,

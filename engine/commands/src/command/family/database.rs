@@ -113,7 +113,7 @@ impl DatabaseCommand {
             Self::ListRange(query) => list_range(cx, query),
             Self::CountRange(query) => {
                 let mut count = 0;
-                walk(cx, query, |_, _, matched| {
+                walk_in(cx, query, None, |_, _, matched| {
                     count += i64::from(matched.is_some());
                     Ok(Walk::On)
                 })?;
@@ -170,13 +170,28 @@ impl Selection {
 fn walk(
     cx: &mut Evaluation<'_>,
     query: &RangeQuery,
+    visit: impl FnMut(&mut Evaluation<'_>, &[u8], Option<Stored<'_>>) -> Evaluated<Walk>,
+) -> Evaluated<()> {
+    walk_in(cx, query, Some(query.order), visit)
+}
+
+/// Like [`walk`]. Without an order, it is faster, but the versions may lack their values.
+fn walk_in(
+    cx: &mut Evaluation<'_>,
+    query: &RangeQuery,
+    order: Option<Order>,
     mut visit: impl FnMut(&mut Evaluation<'_>, &[u8], Option<Stored<'_>>) -> Evaluated<Walk>,
 ) -> Evaluated<()> {
     let (view, selection, mut result) = (all_keys(cx.view), Selection::new(cx, query.pattern.as_ref()), Ok(Walk::On));
-    view.walk(cx.database, &query.narrowed(), query.order, &mut |key, stored| {
+    let (database, range) = (cx.database, query.narrowed());
+    let mut examine = |key: &[u8], stored: Stored<'_>| {
         result = selection.includes(cx, key, stored).and_then(|it| visit(cx, key, it.then_some(stored)));
         *result.as_ref().unwrap_or(&Walk::Stop)
-    })?;
+    };
+    match order {
+        Some(order) => view.walk(database, &range, order, &mut examine)?,
+        None => view.walk_names(database, &range, &mut examine)?,
+    }
     result.map(drop)
 }
 
@@ -229,6 +244,12 @@ fn list_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
 /// Like [`list_range`], for any number of keys.
 fn pack_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
     let mut keys = Sequence::new(Form::Array);
+    if query.limit == u32::MAX
+        && let Some(few) = few_matches(cx, query)?
+    {
+        few.iter().try_for_each(|key| keys.push(cx, Item::Bytes(key)))?;
+        return Ok(keys.into());
+    }
     walk(cx, query, |cx, key, matched| {
         if keys.elements() == query.limit as usize {
             return Ok(Walk::Stop);
@@ -239,6 +260,21 @@ fn pack_range(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {
         Ok(Walk::On)
     })?;
     Ok(keys.into())
+}
+
+/// Returns the keys that match in order, unless they are many. Sorting those is faster than merging all keys.
+fn few_matches(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated<Option<Vec<Vec<u8>>>> {
+    /// The most bytes of memory that they take.
+    const MAX_BYTES: usize = 1 << 20;
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    walk_in(cx, query, None, |_, key, matched| {
+        keys.extend(matched.map(|_| key.to_vec()).inspect(|_| bytes += key.len() + size_of::<Vec<u8>>()));
+        Ok(if bytes > MAX_BYTES { Walk::Stop } else { Walk::On })
+    })?;
+    Ok((bytes <= MAX_BYTES).then(|| {
+        keys.sort_unstable_by(|a, b| query.order.compare(a, b));
+        keys
+    }))
 }
 
 fn rank_by_size(cx: &mut Evaluation<'_>, query: &RangeQuery) -> Evaluated {

@@ -141,10 +141,10 @@ const CHECKPOINT_SUBCOMMANDS: &[CommandSpec] = &[
 ];
 
 const EXPORT_SUBCOMMANDS: &[CommandSpec] = &[
-    row(V0_2, "export|begin", 2, EXPORT.and(Flags::REVEALS_ALL)).runs(
+    row(V0_2, "export|begin [DETAILS]", -2, EXPORT.and(Flags::REVEALS_ALL)).runs(
         AFTER_ALL,
         "Takes a snapshot, and counts its keys by database.",
-        |_| Ok(ExportRequest::Begin.into()),
+        export_begin,
     ),
     row(V0_2, "export|next db [after]", -3, READ.and(Flags::REVEALS_ALL)).runs(
         AFTER_ALL,
@@ -238,6 +238,11 @@ fn hold(mut reader: ArgumentReader) -> Requested {
         seconds.ok_or(invalid("the timeout of a hold must be a positive number of seconds"))?,
     );
     Ok(AdminRequest::Hold(timeout).into())
+}
+
+fn export_begin(mut reader: ArgumentReader) -> Requested {
+    let has_details = reader.take_keyword("DETAILS");
+    reader.end().map(|()| ExportRequest::Begin { has_details }.into())
 }
 
 fn export_next(mut reader: ArgumentReader) -> Requested {

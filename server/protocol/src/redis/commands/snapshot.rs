@@ -1,16 +1,19 @@
 //! `STATEMENT SNAPSHOT`, `SCAN` and `CALL`: any number of reads from one state. The shell answers `SELECT` with them.
 
-use crate::redis::arguments::{ArgumentReader, is_keyword, keyword};
+use crate::redis::arguments::{ArgumentReader, keyword};
 use crate::redis::error::invalid;
 use crate::redis::table::{CommandSpec, Flags};
 use crate::redis::{Request, RequestError};
+use crate::statement::{FieldCondition, Operand, Operator, Predicate};
 use bytes::Bytes;
 use skink_commands::command::{Command, MAX_KEY_LEN, Order, Pattern, Range, RangeQuery};
 use skink_commands::key::ValueType;
 use std::ops::Bound;
 
 /// The most rows in a page of `STATEMENT SCAN`, and the most keys that it may name.
-const MAX_ROWS: u32 = 8192;
+const MAX_ROWS: usize = 8192;
+/// The most `FIELD` options of `STATEMENT SCAN`, and the most `IF` options.
+pub const MAX_SCAN_FIELDS: usize = 64;
 
 /// A request that opens or reads a connection's snapshot.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,24 +36,62 @@ pub enum SnapshotRequest {
 pub struct KeyScan {
     /// The keys.
     pub keys: KeySelection,
-    /// The types whose rows include the value, or the first elements.
-    pub contents: Vec<ValueType>,
+    /// The most rows, which is at least 1.
+    pub count: usize,
+    /// What the rows include.
+    pub contents: Contents,
 }
 
-/// The keys of a [`KeyScan`].
+/// The keys of a scan.
 #[derive(Debug, Clone, PartialEq)]
 pub enum KeySelection {
-    /// The first keys of a range. The limit is at least 1.
+    /// A range, in its order.
     Range(RangeQuery),
+    /// A range, in the order that is fastest to read.
+    Unsorted {
+        /// The range.
+        query: RangeQuery,
+        /// The key at which the previous page has ended.
+        after: Option<Bytes>,
+    },
     /// These keys, in this order.
     Named(Vec<Bytes>),
 }
 
+impl KeySelection {
+    /// Returns the range, unless the keys are named.
+    pub fn query(&self) -> Option<&RangeQuery> {
+        match self {
+            KeySelection::Range(query) | KeySelection::Unsorted { query, .. } => Some(query),
+            KeySelection::Named(_) => None,
+        }
+    }
+}
+
+/// What a [`KeyScan`] wants of the values. Names of fields are compared without case, as in SQL.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Contents {
+    /// The types whose rows include the value, or the first elements.
+    pub types: Vec<ValueType>,
+    /// If there are any, a hash that is sent whole has only these fields.
+    pub fields: Vec<Bytes>,
+    /// A hash that would be sent whole is left out unless it meets all of these.
+    pub conditions: Vec<FieldCondition>,
+}
+
 /// Parses the arguments after `STATEMENT SCAN`.
 pub(super) fn scan(mut reader: ArgumentReader) -> Result<SnapshotRequest, RequestError> {
-    let (mut query, mut contents) = (RangeQuery::new(Range::all(), MAX_ROWS), Vec::new());
+    let all = RangeQuery::new(Range::all(), u32::MAX);
+    let (mut query, mut count, mut contents) = (all.clone(), MAX_ROWS, Contents::default());
+    let (mut is_unsorted, mut after) = (false, None);
     let keys = loop {
-        let Some(option) = reader.next() else { break KeySelection::Range(query) };
+        let Some(option) = reader.next() else {
+            match (is_unsorted, query.order, after) {
+                (false, _, None) => break KeySelection::Range(query),
+                (true, Order::Ascending, after) => break KeySelection::Unsorted { query, after },
+                _ => return Err(RequestError::Syntax),
+            }
+        };
         match &option.to_ascii_uppercase()[..] {
             b"LIKE" => match reader.required()? {
                 pattern if pattern.len() <= 2 * MAX_KEY_LEN => query.pattern = Some(Pattern::Like(pattern)),
@@ -59,24 +100,42 @@ pub(super) fn scan(mut reader: ArgumentReader) -> Result<SnapshotRequest, Reques
             b"MIN" => query.range.start = bound(reader.required()?)?,
             b"MAX" => query.range.end = bound(reader.required()?)?,
             b"DESC" => query.order = Order::Descending,
-            b"COUNT" => query.limit = reader.at_least(1, "COUNT must be positive")?.min(MAX_ROWS.into()) as u32,
+            b"UNSORTED" => is_unsorted = true,
+            b"AFTER" => after = Some(reader.required()?),
+            b"COUNT" => count = reader.at_least(1, "COUNT must be positive")?.min(MAX_ROWS as u64) as usize,
             b"CONTENTS" => {
                 let types = ValueType::COLLECTIONS.into_iter().chain([ValueType::String]);
                 let names = Vec::from_iter(types.map(|it| (it.name(), it)));
                 let value_type = keyword(&reader.required()?, &names).ok_or(RequestError::Syntax)?;
-                contents.extend(Some(value_type).filter(|it| !contents.contains(it)));
+                contents.types.extend(Some(value_type).filter(|it| !contents.types.contains(it)));
             }
+            b"FIELD" => contents.fields.push(reader.required()?),
+            b"IF" => contents.conditions.push(condition(&mut reader)?),
             // `KEYS` takes all remaining arguments, and excludes the options of a range.
-            _ if is_keyword(&option, "KEYS") && query == RangeQuery::new(Range::all(), MAX_ROWS) => {
-                match reader.all() {
-                    keys if keys.len() <= MAX_ROWS as usize => break KeySelection::Named(keys),
-                    _ => return Err(invalid(format!("STATEMENT SCAN names at most {MAX_ROWS} keys"))),
-                }
-            }
+            b"KEYS" if query == all && count == MAX_ROWS && !is_unsorted && after.is_none() => match reader.all() {
+                keys if keys.len() <= MAX_ROWS => break KeySelection::Named(keys),
+                _ => return Err(invalid(format!("STATEMENT SCAN names at most {MAX_ROWS} keys"))),
+            },
             _ => return Err(RequestError::Syntax),
         }
+        if contents.fields.len().max(contents.conditions.len()) > MAX_SCAN_FIELDS {
+            return Err(invalid(format!("STATEMENT SCAN takes FIELD and IF at most {MAX_SCAN_FIELDS} times each")));
+        }
     };
-    Ok(SnapshotRequest::Scan(Box::new(KeyScan { keys, contents })))
+    Ok(SnapshotRequest::Scan(Box::new(KeyScan { keys, count, contents })))
+}
+
+/// Parses `field operator <TEXT|NUMBER> operand`.
+fn condition(reader: &mut ArgumentReader) -> Result<FieldCondition, RequestError> {
+    let (field, operator) = (reader.required()?, reader.one_of(&Operator::ALL.map(|it| (it.symbol(), it)))?);
+    let operand: fn(Bytes) -> Operand =
+        reader.one_of(&[("TEXT", Operand::Text as _), ("NUMBER", Operand::Number as _)])?;
+    match reader.required()? {
+        text if text.len() <= MAX_KEY_LEN => {
+            Ok(FieldCondition { field, predicate: Predicate::Compare(operator, operand(text)) })
+        }
+        _ => Err(invalid(format!("the operand of IF must have at most {MAX_KEY_LEN} bytes"))),
+    }
 }
 
 fn bound(text: Bytes) -> Result<Bound<Bytes>, RequestError> {

@@ -14,6 +14,7 @@ mod error_reply;
 pub mod info;
 pub(crate) mod merge;
 mod pager;
+mod read_ahead;
 pub mod recovery;
 mod reply;
 pub mod secret;
@@ -30,6 +31,7 @@ pub use decode::{Budget, DecodeError};
 pub use error::ClientError;
 pub use error_reply::{ErrorCode, GenericError, is_transient_for_slots, without_code};
 pub use pager::Pager;
+pub use read_ahead::ReadAhead;
 pub use reply::Reply;
 pub use servers::{RedisUrl, ServerList, parse_database};
 

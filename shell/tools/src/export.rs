@@ -1,4 +1,4 @@
-//! `skink export`: writes all keys to a file, from one consistent cut of each shard. It holds one page of each shard in
+//! `skink export`: writes all keys to a file, from one consistent cut of each shard. It holds two pages of each shard in
 //! memory, and the open deliveries.
 
 mod deliveries;
@@ -8,7 +8,7 @@ mod source;
 use crate::arguments::ExportArguments;
 use crate::client::all_shards::ShardError;
 use crate::client::merge::Merge;
-use crate::client::{AccessError, ClientError, Collection};
+use crate::client::{AccessError, ClientError};
 use crate::dump::pages::PageError;
 use crate::dump::{Format, Record, Value, Writer};
 use crate::terminal::numbers::thousands;
@@ -20,7 +20,7 @@ use indicatif::ProgressBar;
 use output::Output;
 use skink_commands::key::{Space, ValueType};
 use skink_commands::redis_files;
-use source::{Row, Source};
+use source::{Row, Source, Stored};
 use std::io::{self, BufWriter, ErrorKind, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
@@ -206,7 +206,7 @@ impl Keys<'_> {
             }
             let Some((shard, Row { key, value, expires_at_ms })) = next else { return Ok(()) };
             let mut jobs = open.remove(&key);
-            let is_list = || Collection::of(&value).is_some_and(|it| it.value_type == ValueType::List);
+            let is_list = || matches!(&value, Stored::Collection(it, _) if it.value_type == ValueType::List);
             self.tally.dropped += jobs.take_if(|_| !is_list()).map_or(0, |jobs| jobs.count());
             self.add(&key, expires_at_ms, jobs, |write| source.read_value((shard, database), &key, value, write))?;
         }

@@ -12,11 +12,14 @@
 //! | `,` | double | | | |
 //!
 //! Streamed types (`$?`, `*?`) are rejected, because the server never sends them. Memory is allocated as bytes arrive,
-//! never from a declared length.
+//! not from a declared length.
 
 use super::Reply;
 use std::io::{self, BufRead, Read};
 use thiserror::Error;
+
+/// Memory for up to this many items of an aggregate is allocated before they arrive.
+const TRUSTED_ITEMS: usize = 16;
 
 /// Size limits for one reply.
 #[derive(Debug, Clone, Copy)]
@@ -73,12 +76,14 @@ pub struct Decoder<'a, R> {
     reader: &'a mut R,
     limits: ReplyLimits,
     budget: Budget,
+    /// The latest line, with its type byte and its CRLF.
+    line: Vec<u8>,
 }
 
 impl<'a, R: BufRead> Decoder<'a, R> {
     /// Creates a decoder for the next reply from `reader`.
     pub fn new(reader: &'a mut R, limits: ReplyLimits) -> Decoder<'a, R> {
-        Decoder { reader, limits, budget: Budget::default() }
+        Decoder { reader, limits, budget: Budget::default(), line: Vec::new() }
     }
 
     /// Reads the reply, blocking until it is complete.
@@ -104,25 +109,25 @@ impl<'a, R: BufRead> Decoder<'a, R> {
         if depth > self.limits.depth {
             return Err(DecodeError::TooLarge("too many levels of nesting"));
         }
-        let (sigil, line) = loop {
-            let (sigil, line) = self.line()?;
-            if sigil != b'|' {
-                break (sigil, line);
-            }
-            for _ in 0..length(&line)? {
-                self.value(depth + 1)?;
-                self.value(depth + 1)?;
+        if let Some(bytes) = self.short_string()? {
+            return Ok(Reply::Bulk(bytes));
+        }
+        let sigil = loop {
+            match self.read_line()? {
+                b'|' => drop(self.pairs(depth)?),
+                sigil => break sigil,
             }
         };
+        let line = self.line();
         Ok(match sigil {
-            b'+' => Reply::Status(text(line)),
-            b'-' => Reply::Error(text(line)),
-            b':' => Reply::Integer(number(&line)?),
+            b'+' => Reply::Status(text(line.into())),
+            b'-' => Reply::Error(text(line.into())),
+            b':' => Reply::Integer(number(line)?),
             b'$' | b'*' if line == b"-1" => Reply::Null,
-            b'$' => Reply::Bulk(self.bytes(&line)?),
-            b'!' => Reply::Error(text(self.bytes(&line)?)),
+            b'$' => Reply::Bulk(self.bytes()?),
+            b'!' => Reply::Error(text(self.bytes()?)),
             b'=' => {
-                let bytes = self.bytes(&line)?;
+                let bytes = self.bytes()?;
                 // The text has a format prefix such as `txt:`.
                 match bytes.get(3) {
                     Some(b':') => Reply::Verbatim(bytes.get(4..).unwrap_or_default().to_vec()),
@@ -130,59 +135,93 @@ impl<'a, R: BufRead> Decoder<'a, R> {
                 }
             }
             b'_' if line.is_empty() => Reply::Null,
-            b'#' => match line.as_slice() {
+            b'#' => match line {
                 b"t" => Reply::Boolean(true),
                 b"f" => Reply::Boolean(false),
                 _ => return Err(DecodeError::Malformed("a boolean that is neither true nor false")),
             },
-            b',' => Reply::Double(parse(&line, "an invalid double")?),
-            b'(' => Reply::BigNumber(text(line)),
-            b'*' => Reply::Array(self.values(&line, depth)?),
-            b'~' => Reply::Set(self.values(&line, depth)?),
-            b'>' => Reply::Push(self.values(&line, depth)?),
-            b'%' => {
-                let mut pairs = Vec::new();
-                for _ in 0..length(&line)? {
-                    let pair = (self.value(depth + 1)?, self.value(depth + 1)?);
-                    pairs.extend((self.budget.total > 0).then_some(pair));
-                }
-                Reply::Map(pairs)
-            }
+            b',' => Reply::Double(parse(line, "an invalid double")?),
+            b'(' => Reply::BigNumber(text(line.into())),
+            b'*' => Reply::Array(self.items(|this| this.value(depth + 1))?),
+            b'~' => Reply::Set(self.items(|this| this.value(depth + 1))?),
+            b'>' => Reply::Push(self.items(|this| this.value(depth + 1))?),
+            b'%' => Reply::Map(self.pairs(depth)?),
             _ => return Err(DecodeError::Malformed("an unknown type byte")),
         })
     }
 
-    fn values(&mut self, line: &[u8], depth: usize) -> Result<Vec<Reply>, DecodeError> {
-        let mut values = Vec::new();
-        for _ in 0..length(line)? {
-            let value = self.value(depth + 1)?;
-            values.extend((self.budget.total > 0).then_some(value));
+    /// Reads the next value if it is a string of under 100 bytes that has arrived whole, as most are.
+    #[inline]
+    fn short_string(&mut self) -> Result<Option<Vec<u8>>, DecodeError> {
+        let (head, len) = match *self.arrived()? {
+            [b'$', ones @ b'0'..=b'9', b'\r', b'\n', ..] => (4, usize::from(ones - b'0')),
+            [b'$', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                (5, usize::from((tens - b'0') * 10 + (ones - b'0')))
+            }
+            _ => return Ok(None),
+        };
+        // The usual way applies the limits.
+        let room = self.budget.string.min(self.budget.total.saturating_sub(head + size_of::<Reply>()));
+        if len > room || head > self.limits.line || self.limits.values == 0 {
+            return Ok(None);
         }
-        Ok(values)
+        let Some([bytes @ .., b'\r', b'\n']) = self.arrived()?.get(head..head + len + 2) else { return Ok(None) };
+        let bytes = bytes.to_vec();
+        self.reader.consume(head + len + 2);
+        self.limits.values -= 1;
+        self.count(head).and_then(|()| self.count(len)).map(|()| Some(bytes))
     }
 
-    /// Reads a line and returns its type byte and the remainder without the CRLF.
-    fn line(&mut self) -> Result<(u8, Vec<u8>), DecodeError> {
+    /// Returns what can be read without waiting again. It is empty if the wait was interrupted.
+    #[inline]
+    fn arrived(&mut self) -> io::Result<&[u8]> {
+        self.reader.fill_buf().or_else(|it| if it.kind() == io::ErrorKind::Interrupted { Ok(&[][..]) } else { Err(it) })
+    }
+
+    fn pairs(&mut self, depth: usize) -> Result<Vec<(Reply, Reply)>, DecodeError> {
+        self.items(|this| Ok((this.value(depth + 1)?, this.value(depth + 1)?)))
+    }
+
+    /// Reads as many items as the latest line says.
+    fn items<T>(&mut self, read: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
+        let len = length(self.line())?;
+        let mut items = Vec::with_capacity(len.min(TRUSTED_ITEMS));
+        for _ in 0..len {
+            let item = read(self)?;
+            items.extend((self.budget.total > 0).then_some(item));
+        }
+        Ok(items)
+    }
+
+    /// Reads a line, and returns its type byte.
+    fn read_line(&mut self) -> Result<u8, DecodeError> {
         self.limits.values = self.limits.values.checked_sub(1).ok_or(DecodeError::TooLarge("too many values"))?;
-        let mut line = Vec::new();
-        self.reader.by_ref().take(self.limits.line as u64).read_until(b'\n', &mut line)?;
-        self.count(line.len())?;
-        match line.as_slice() {
-            [sigil, rest @ .., b'\r', b'\n'] => Ok((*sigil, rest.to_vec())),
+        self.line.clear();
+        self.reader.by_ref().take(self.limits.line as u64).read_until(b'\n', &mut self.line)?;
+        self.count(self.line.len())?;
+        match self.line.as_slice() {
+            [sigil, .., b'\r', b'\n'] => Ok(*sigil),
             [.., b'\n'] => Err(DecodeError::Malformed("a line without a carriage return")),
             line if line.len() >= self.limits.line => Err(DecodeError::TooLarge("a line that is too long")),
             _ => Err(ended()),
         }
     }
 
-    /// Reads a bulk string of the length given in `line`, and its trailing CRLF.
-    fn bytes(&mut self, line: &[u8]) -> Result<Vec<u8>, DecodeError> {
-        let len = length(line)?;
+    /// Returns the latest line without its type byte and its CRLF.
+    fn line(&self) -> &[u8] {
+        if let [_, rest @ .., _, _] = self.line.as_slice() { rest } else { &[] }
+    }
+
+    /// Reads a bulk string of the length in the latest line, and its trailing CRLF.
+    fn bytes(&mut self) -> Result<Vec<u8>, DecodeError> {
+        let len = length(self.line())?;
         let kept = len.min(self.budget.string).min(self.budget.total);
         self.count(kept)?;
-        let mut bytes = Vec::new();
-        self.reader.by_ref().take(kept as u64).read_to_end(&mut bytes)?;
-        if kept < len {
+        let arrived = self.arrived()?;
+        let mut bytes = arrived.get(..kept).unwrap_or(arrived).to_vec();
+        self.reader.consume(bytes.len());
+        if bytes.len() < len {
+            self.reader.by_ref().take((kept - bytes.len()) as u64).read_to_end(&mut bytes)?;
             io::copy(&mut self.reader.by_ref().take((len - kept) as u64), &mut io::sink())?;
         }
         if bytes.len() < kept {

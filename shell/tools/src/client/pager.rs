@@ -66,7 +66,7 @@ impl Pager {
             Paging::Ids => vec![start, b"+", b"COUNT", &count],
         };
         let reply = call(command, &arguments)?;
-        Ok(self.decode(&reply).inspect(|page| self.advance(page)))
+        Ok(self.decode(reply).inspect(|page| self.advance(page)))
     }
 
     fn paging(&self) -> Paging {
@@ -74,12 +74,12 @@ impl Pager {
     }
 
     /// Returns the elements of a reply, and keeps its cursor. Only a scan may have an empty page.
-    fn decode(&mut self, reply: &Reply) -> Option<Page> {
+    fn decode(&mut self, reply: Reply) -> Option<Page> {
         if self.paging() != Paging::Cursor {
             return elements_of(self.value_type, reply).filter(|page| !page.is_empty());
         }
-        let [Reply::Bulk(next), elements] = reply.items()? else { return None };
-        self.start = (next != b"0").then(|| next.clone());
+        let [Reply::Bulk(next), elements] = <[Reply; 2]>::try_from(reply.into_items()?).ok()? else { return None };
+        self.start = (next != b"0").then_some(next);
         elements_of(self.value_type, elements)
     }
 

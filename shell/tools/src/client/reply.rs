@@ -39,6 +39,11 @@ impl Reply {
         if let Reply::Array(items) | Reply::Set(items) = self { Some(items) } else { None }
     }
 
+    /// Like [`Reply::items`], without copying.
+    pub fn into_items(self) -> Option<Vec<Reply>> {
+        if let Reply::Array(items) | Reply::Set(items) = self { Some(items) } else { None }
+    }
+
     /// Parses a string of digits.
     pub fn number(&self) -> Option<u64> {
         let Reply::Bulk(digits) = self else { return None };

@@ -22,15 +22,28 @@ pub fn weight(element: &Element) -> usize {
 }
 
 pub(super) fn encode(elements: Vec<Element>) -> String {
-    let string = |bytes| match to_text(bytes) {
-        (text, false) => Value::String(text),
-        (text, true) => json!({ "base64": text }),
-    };
-    let element = |element: Element| match <[_; 1]>::try_from(element) {
-        Ok([only]) => string(only),
-        Err(strings) => strings.into_iter().map(string).collect(),
-    };
-    elements.into_iter().map(element).collect::<Value>().to_string()
+    /// Writes the items as an array.
+    fn array<T>(out: &mut Vec<u8>, items: Vec<T>, write: fn(&mut Vec<u8>, T)) {
+        out.push(b'[');
+        for (at, item) in items.into_iter().enumerate() {
+            out.extend((at > 0).then_some(b','));
+            write(out, item);
+        }
+        out.push(b']');
+    }
+    fn string(out: &mut Vec<u8>, bytes: Vec<u8>) {
+        let written = match to_text(bytes) {
+            (text, false) => serde_json::to_writer(out, &text),
+            (text, true) => serde_json::to_writer(out, &json!({ "base64": text })),
+        };
+        written.expect("writing to memory does not fail");
+    }
+    let mut out = Vec::with_capacity(elements.iter().map(weight).sum());
+    array(&mut out, elements, |out, element| match <[_; 1]>::try_from(element) {
+        Ok([only]) => string(out, only),
+        Err(strings) => array(out, strings, string),
+    });
+    String::from_utf8(out).expect("JSON is UTF-8")
 }
 
 pub(super) fn decode(text: &str) -> Result<Vec<Element>, String> {

@@ -117,7 +117,7 @@ fn read_elements<E: From<PageError>>(
     if value_type == ValueType::Hash && size <= SMALL_HASH_LEN && count == FIRST_COUNT {
         match source(&[b"HGETALL", key]) {
             Err(Refused(_)) => {}
-            reply => return elements_of(value_type, &reply?).ok_or(Unexpected)?.into_iter().try_for_each(sink),
+            reply => return elements_of(value_type, reply?).ok_or(Unexpected)?.into_iter().try_for_each(sink),
         }
     }
     let (mut pager, mut pages_left) = (Pager::new(value_type, size), size.saturating_add(SPARE_PAGES));
@@ -216,7 +216,7 @@ fn read_stream<E: From<PageError>>(
 pub fn whole_stream(info: &Reply, shift_ms: i64) -> Result<Vec<Element>, PageError> {
     check_supported(info)?;
     let is_all = |items: usize, map, name| field(map, name).is_ok_and(|count| *count == Reply::Integer(items as i64));
-    let mut by_id = elements_of(ValueType::Stream, field(info, "entries")?).ok_or(Unexpected)?;
+    let mut by_id = elements_of(ValueType::Stream, field(info, "entries")?.clone()).ok_or(Unexpected)?;
     by_id.iter_mut().for_each(|entry| entry.insert(0, b"entry".into()));
     let (mut elements, mut is_whole) = (Vec::new(), is_all(by_id.len(), info, "length"));
     for group in field(info, "groups")?.items().ok_or(Unexpected)? {
@@ -266,7 +266,7 @@ impl Lane {
             let count = count.to_string().into_bytes();
             let Some(group) = &self.group else {
                 let reply = source(&[b"XRANGE", key, &after, b"+", b"COUNT", &count])?;
-                let mut entries = elements_of(ValueType::Stream, &reply).ok_or(Unexpected)?;
+                let mut entries = elements_of(ValueType::Stream, reply).ok_or(Unexpected)?;
                 entries.iter_mut().for_each(|entry| entry.insert(0, b"entry".into()));
                 return Ok(entries);
             };

@@ -214,7 +214,7 @@ impl Checksum {
             Value::String(bytes) => (Cow::from(bytes), ""),
             Value::Library(source) => (Cow::from(source), LIBRARY),
             Value::Part(part) => {
-                let mut bytes = Vec::new();
+                let mut bytes = Vec::with_capacity(record.value.weight());
                 for element in &part.elements {
                     bytes.extend((element.len() as u64).to_le_bytes());
                     for string in element {

@@ -5,7 +5,7 @@ use crate::client::all_shards::{self, Answer, Link, ShardError};
 use crate::client::info::Info;
 use crate::client::merge::MAX_IDLE;
 use crate::client::shards::Coverage;
-use crate::client::{ClientError, Collection, Connector, ErrorCode, Reply, deployment};
+use crate::client::{ClientError, Collection, Connector, ErrorCode, ReadAhead, Reply, deployment};
 use crate::dump::pages::{self, PageError};
 use crate::dump::{Part, Record, Value};
 use skink_commands::key::slot::SlotSet;
@@ -17,14 +17,22 @@ use std::time::Instant;
 /// A key as `EXPORT NEXT` returns it.
 pub struct Row {
     pub key: Vec<u8>,
-    pub value: Reply,
+    pub value: Stored,
     pub expires_at_ms: Option<u64>,
+}
+
+/// What a row has of a value.
+pub enum Stored {
+    String(Vec<u8>),
+    /// With the expiries of a hash's fields, or all of a stream, unless those details are null.
+    Collection(Collection, Reply),
 }
 
 /// The connections that hold the states. A shard is named by its index.
 pub struct Source {
     /// Each shard has answered with an upper bound on the keys of each database.
     shards: Vec<Answer<Vec<u64>>>,
+    read_ahead: Vec<ReadAhead>,
     /// When all shards last got a request.
     refreshed: Instant,
 }
@@ -36,7 +44,8 @@ impl Source {
             None => all_shards::ask(connector, None, &mut |link| link.with_slots(begin))?,
             Some(name) => vec![pin_one(connector, name)?],
         };
-        Ok(Source { shards, refreshed: Instant::now() })
+        let read_ahead = shards.iter().map(|_| ReadAhead::default()).collect();
+        Ok(Source { shards, read_ahead, refreshed: Instant::now() })
     }
 
     pub fn shard_count(&self) -> usize {
@@ -78,6 +87,12 @@ impl Source {
         let number = database.to_string();
         let arguments = Vec::from_iter([b"NEXT".as_slice(), number.as_bytes()].into_iter().chain(after));
         let Reply::Array(rows) = self.request(shard, &arguments)? else { return Err(ExportError::Unexpected) };
+        if let Some([Reply::Bulk(last), ..]) = rows.last().and_then(Reply::items) {
+            let next = [b"EXPORT".as_slice(), b"NEXT", number.as_bytes(), last];
+            self.read_ahead[shard]
+                .announce(&mut self.shards[shard].link.client, &next)
+                .map_err(ExportError::Interrupted)?;
+        }
         rows.into_iter().map(|row| decode_row(row).ok_or(ExportError::Unexpected)).collect()
     }
 
@@ -86,16 +101,26 @@ impl Source {
         &mut self,
         (shard, database): (usize, Space),
         key: &[u8],
-        value: Reply,
+        value: Stored,
         write: &mut dyn FnMut(Value) -> Result<(), ExportError>,
     ) -> Result<(), ExportError> {
-        let collection = match value {
-            Reply::Bulk(string) => return write(Value::String(string)),
-            other => Collection::of(&other).ok_or(ExportError::Unexpected)?,
+        let (mut collection, details) = match value {
+            Stored::String(string) => return write(Value::String(string)),
+            Stored::Collection(collection, details) => (collection, details),
         };
         if collection.value_type.is_opaque() {
             let (key, name) = (key.escape_ascii(), collection.value_type.name());
             return Err(ExportError::Refused(format!("the key \"{key}\" is a {name}, which only a backup can hold")));
+        }
+        let lacks_expiries = details == Reply::Null;
+        match (&mut collection.elements, details) {
+            (Some(fields), Reply::Array(times)) if !times.is_empty() => {
+                pages::add_field_expiries(fields, Reply::Array(times), 0)?;
+            }
+            (elements, stream @ Reply::Map(_)) => {
+                collection.size = elements.insert(pages::whole_stream(&stream, 0)?).len() as u64;
+            }
+            _ => {}
         }
         let database = database.to_string();
         let prefix: &[&[u8]] = &[b"READ", database.as_bytes()];
@@ -106,7 +131,7 @@ impl Source {
             reply => Ok(reply),
         };
         pages::read(&mut &source, key, collection, 0, &mut |mut value| {
-            if let Value::Part(Part { value_type: ValueType::Hash, elements, .. }) = &mut value {
+            if lacks_expiries && let Value::Part(Part { value_type: ValueType::Hash, elements, .. }) = &mut value {
                 let reply = source(&pages::field_expiry_request(key, &elements.len().to_string(), elements))?;
                 pages::add_field_expiries(elements, reply, 0)?;
             }
@@ -115,8 +140,8 @@ impl Source {
     }
 
     /// Releases the states. They also end with their connections, so a failure does not matter.
-    pub fn end(self) {
-        self.shards.into_iter().for_each(|mut shard| drop(shard.link.request(&[b"EXPORT", b"END"])));
+    pub fn end(mut self) {
+        (0..self.shards.len()).for_each(|shard| drop(self.send(shard, &[b"END"])));
     }
 
     /// Sends a subcommand of `EXPORT`.
@@ -130,12 +155,13 @@ impl Source {
     fn send(&mut self, shard: usize, arguments: &[&[u8]]) -> Result<Reply, ClientError> {
         // The other shards would drop their states during one shard's long collection.
         if self.refreshed.elapsed() > MAX_IDLE {
-            for shard in &mut self.shards {
-                shard.link.client.request(&[b"EXPORT", b"READ", b"0", b"TIME"])?;
+            for (shard, read_ahead) in self.shards.iter_mut().zip(&mut self.read_ahead) {
+                read_ahead.request(&mut shard.link.client, &[b"EXPORT", b"READ", b"0", b"TIME"])?;
             }
             self.refreshed = Instant::now();
         }
-        self.shards[shard].link.client.request(&[&[b"EXPORT".as_slice()], arguments].concat())
+        self.read_ahead[shard]
+            .request(&mut self.shards[shard].link.client, &[&[b"EXPORT".as_slice()], arguments].concat())
     }
 }
 
@@ -164,7 +190,14 @@ fn pin_one(connector: &Connector, name: &str) -> Result<Answer<Vec<u64>>, Export
 /// Pins a state, and returns an upper bound on the keys of each database.
 fn begin(link: &mut Link) -> Result<Vec<u64>, ShardError> {
     let count = |count: &Reply| if let Reply::Integer(count @ 0..) = count { Some(count.unsigned_abs()) } else { None };
-    let reply = link.request(&[b"EXPORT", b"BEGIN"]).map_err(|error| match error {
+    let reply = match link.request(&[b"EXPORT", b"BEGIN", b"DETAILS"]) {
+        // Release 0.6.0 lacks the option.
+        Err(ShardError::Refused(text)) if ErrorCode::of(&text) == ErrorCode::Generic => {
+            link.request(&[b"EXPORT", b"BEGIN"])
+        }
+        reply => reply,
+    };
+    let reply = reply.map_err(|error| match error {
         ShardError::Refused(text) if ErrorCode::of(&text) == ErrorCode::TryAgain => ShardError::Busy(text),
         error => error,
     })?;
@@ -173,7 +206,8 @@ fn begin(link: &mut Link) -> Result<Vec<u64>, ShardError> {
 }
 
 fn decode_row(row: Reply) -> Option<Row> {
-    let Reply::Array(fields) = row else { return None };
+    let Reply::Array(mut fields) = row else { return None };
+    let details = if fields.len() == 5 { fields.pop()? } else { Reply::Null };
     let Ok([Reply::Bulk(key), value, _revision, expiry]) = <[Reply; 4]>::try_from(fields) else {
         return None;
     };
@@ -181,6 +215,10 @@ fn decode_row(row: Reply) -> Option<Row> {
         Reply::Null => None,
         Reply::Integer(at_ms @ 1..) => Some(at_ms.unsigned_abs()),
         _ => return None,
+    };
+    let value = match value {
+        Reply::Bulk(string) => Stored::String(string),
+        other => Stored::Collection(Collection::of(other)?, details),
     };
     Some(Row { key, value, expires_at_ms })
 }

@@ -252,7 +252,7 @@ impl Keyspace<'_> {
         let Some([next, keys]) = reply.items() else { return Err(Unexpected) };
         let next = next.number().filter(|next| *next == 0 || *next != cursor).ok_or(Unexpected)?;
         scan.cursor = (next != 0).then_some(next);
-        let keys = Vec::from_iter(elements_of(ValueType::List, keys).ok_or(Unexpected)?.into_iter().flatten());
+        let keys = Vec::from_iter(elements_of(ValueType::List, keys.clone()).ok_or(Unexpected)?.into_iter().flatten());
         let fitting = SCAN_BYTES * keys.len() / keys.iter().map(Vec::len).sum::<usize>().max(1);
         scan.count = fitting.clamp(MIN_SCAN_COUNT, MAX_SCAN_COUNT);
         Ok(Some(keys))
@@ -382,7 +382,7 @@ impl Keyspace<'_> {
                 (value_type, reply) => {
                     let elements = match value_type {
                         ValueType::Stream => pages::whole_stream(&reply, self.shift_ms).ok()?,
-                        _ => elements_of(value_type, &reply)?,
+                        _ => elements_of(value_type, reply)?,
                     };
                     Value::Part(Part { value_type, number: 1, is_last: true, elements })
                 }

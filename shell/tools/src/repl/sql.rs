@@ -14,6 +14,7 @@
 //! `Edits` turn a `DESCRIBE` or a change into the query behind it. The file also has `.tables`, and hints for errors.
 
 mod absence;
+mod binding;
 mod catalog;
 mod change;
 mod columns;
@@ -21,6 +22,8 @@ mod compile;
 mod describe;
 mod error;
 mod functions;
+pub(super) mod key_scan;
+mod lookups;
 mod members;
 mod parse;
 mod prefixes;
@@ -46,10 +49,11 @@ use crate::terminal::sanitize::sanitize;
 use catalog::Catalog;
 use change::{Change, Targets};
 use describe::Description;
+use key_scan::{KeyScan, Selection};
 use prefixes::Prefixes;
 use query::{Finished, Page, Purpose};
 use skink_commands::command::{Pattern, Range, RangeQuery};
-use snapshot::{KeyScan, Progress, Selection, Snapshot};
+use snapshot::{Progress, Snapshot};
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
 use text::{Edits, Sql};
@@ -186,7 +190,7 @@ pub fn list_tables(connection: &Connection, pattern: Vec<u8>) -> Result<View, Sh
     let work = move |progress, _: Emit<'_>| {
         let keys = RangeQuery { pattern: Some(Pattern::Like(pattern.into())), ..RangeQuery::new(Range::all(), 0) };
         let (mut snapshot, mut prefixes) = (pin(progress)?, Prefixes::default());
-        let mut scan = KeyScan::new(&snapshot, &Selection::Range(keys), &[]);
+        let mut scan = KeyScan::new(&snapshot, &Selection::Range(keys));
         while let Some(row) = scan.next(&mut snapshot)? {
             prefixes.add(&row);
         }

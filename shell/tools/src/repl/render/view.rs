@@ -98,7 +98,7 @@ fn views_of_command(command: &Command, kind: &StatementKind, reply: &Reply) -> V
     };
     let (mut rows, mut views) = (Vec::new(), Vec::new());
     for record in &records {
-        match Collection::of(record.value) {
+        match Collection::of(record.value.clone()) {
             Some(collection) => views.extend(record.views(collection, *kind == StatementKind::ReadMany, order, limit)),
             None => rows.push(record.cells(cell(record.value))),
         }
@@ -179,9 +179,8 @@ fn page_of_records(reply: &Reply) -> Option<Grid> {
     let row = |record: &Record<'_>| {
         let (value, value_type, size) = match record.value {
             Reply::Bulk(bytes) => (cell(record.value), ValueType::String, bytes.len() as u64),
-            other => {
-                Collection::of(other).map(|it| (Cell::Text(format!("({})", amount(&it))), it.value_type, it.size))?
-            }
+            other => Collection::of(other.clone())
+                .map(|it| (Cell::Text(format!("({})", amount(&it))), it.value_type, it.size))?,
         };
         let mut cells = record.cells(value);
         cells.extend([Cell::Text(value_type.name().into()), Cell::Integer(size as i64)]);

@@ -13,7 +13,8 @@ use crate::client::{ErrorCode, Reply};
 use crate::repl::ShellError;
 use crate::repl::connection::Connection;
 use crate::repl::sql::QueryError;
-use crate::repl::sql::snapshot::{KeyScan, Selection, Snapshot};
+use crate::repl::sql::key_scan::{KeyScan, Selection};
+use crate::repl::sql::snapshot::Snapshot;
 use crate::terminal::numbers::thousands;
 use crate::terminal::progress;
 use skink_commands::command::family::database::MAX_EXAMINED_KEYS;
@@ -134,7 +135,7 @@ fn check_all(task: &Task, mut query: RangeQuery) -> Result<Vec<Answer<RangeQuery
 /// Returns the keys of all shards that are within the query's limit.
 fn first_keys(task: &Task, query: &RangeQuery) -> Result<Vec<Vec<u8>>, QueryError> {
     let mut snapshot = Snapshot::pin(&task.connector, &task.address, Arc::clone(&task.progress))?;
-    let (mut scan, mut keys) = (KeyScan::new(&snapshot, &Selection::Range(query.clone()), &[]), Vec::new());
+    let (mut scan, mut keys) = (KeyScan::new(&snapshot, &Selection::Range(query.clone())), Vec::new());
     while keys.len() < query.limit as usize
         && let Some(row) = scan.next(&mut snapshot)?
     {

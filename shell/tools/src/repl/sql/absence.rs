@@ -3,12 +3,12 @@
 //! Any name is a valid column and any pattern is a valid table, so a typo yields `NULL` or no rows. After `IS NULL` or
 //! `NOT IN`, that selects every key. Each error shows a form that says the same without naming what is missing.
 
+use super::binding::Binding;
 use super::catalog::{Catalog, Compiled};
 use super::columns::Seen;
 use super::error::QueryError;
 use super::tables::Shape;
 use super::text::quoted_name;
-use super::virtual_table::Binding;
 use super::warnings;
 use skink_commands::key::ValueType;
 use skink_protocol::statement::Literal;

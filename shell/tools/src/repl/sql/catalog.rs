@@ -10,16 +10,17 @@
 //! `Names` are the words of the query that may be columns, and `Seen` is what has been read from one table. A `Layout`
 //! is the columns chosen from the two, and a `Binding` lets SQLite read a table with that layout.
 
+use super::binding::{Binding, Shared};
 use super::columns::{Layout, Names, Seen};
 use super::compile::{self, Program, Schema, Stop};
 use super::error::QueryError;
 use super::functions::NUMERIC_KEYS;
+use super::key_scan::{Hints, KeyScan, Selection};
 use super::parse;
 use super::rows::all_keys;
-use super::snapshot::{KeyScan, Progress, Selection, Snapshot};
-use super::tables::Table;
+use super::snapshot::{Progress, Snapshot};
+use super::tables::{Shape, Table};
 use super::text::{Edits, Sql};
-use super::virtual_table::{Binding, Shared};
 use crate::client::ErrorCode;
 use parking_lot::Mutex;
 use skink_protocol::statement::Decimal;
@@ -131,7 +132,7 @@ impl Catalog {
                     guesses.push(name);
                 }
                 Ok(program) if self.finds_borrowed_name(&program)? => layouts.guesses.clear(),
-                Ok(program) => return Ok(layouts.bind(program)),
+                Ok(program) => return Ok(layouts.bind(program, !only_keys && self.ignores_order())),
             }
         }
     }
@@ -173,10 +174,10 @@ impl Catalog {
         let table = self.tables.borrow()[index].clone();
         let Some(selection) = all_keys(&table) else { return Ok(()) };
         let layout = Arc::new(Layout::new(&table, &self.shared.lock().seen[index], &self.names, &[]));
-        let binding = self.binding(index, layout, Vec::new(), true);
-        let (mut rows, mut count) = (binding.rows(&selection), 0);
+        let binding = self.binding(index, layout);
+        let (mut rows, mut count) = (binding.rows(&selection, Hints::default()), 0);
         while !is_enough(&self.shared.lock().seen[index], count) {
-            match binding.next_row(&mut rows) {
+            match binding.next_row(&mut rows, false) {
                 Ok(Some(_)) => count += 1,
                 Err(error) if !is_forbidden(&error) => return Err(error),
                 _ => break,
@@ -185,10 +186,34 @@ impl Catalog {
         Ok(())
     }
 
-    fn binding(&self, index: usize, layout: Arc<Layout>, buckets: Vec<usize>, with_values: bool) -> Binding {
+    /// Returns a binding that reads everything, in key order.
+    fn binding(&self, index: usize, layout: Arc<Layout>) -> Binding {
         let (table, names, shared) =
             (self.tables.borrow()[index].clone(), Arc::clone(&self.names), Arc::clone(&self.shared));
-        Binding { index, table, layout, buckets, with_values, names, shared }
+        Binding {
+            index,
+            table,
+            layout,
+            buckets: Vec::new(),
+            with_values: true,
+            fields: None,
+            ignores_order: false,
+            names,
+            shared,
+        }
+    }
+
+    /// Returns whether the query is a single `SELECT` that groups or totals its rows, so that their
+    /// order does not matter.
+    fn ignores_order(&self) -> bool {
+        const ORDERED: &str = "OVER group_concat string_agg json_group_array json_group_object jsonb_group_array \
+            jsonb_group_object";
+        let count = |words| (0..self.sql.len()).filter(|at| self.sql.is(*at, words)).count();
+        let starts_with_total = self.sql.is(1, "count sum total avg") && self.sql.is(2, "(");
+        self.sql.is(0, "SELECT")
+            && count("SELECT") == 1
+            && count(ORDERED) == 0
+            && (starts_with_total || count("GROUP") > 0)
     }
 
     /// Returns a table's number. Its first rows are read at once, so that most queries get their columns right at the
@@ -242,7 +267,7 @@ impl Catalog {
         }
         query.range = super::virtual_table::numeric_keys();
         let lacks = self.with_snapshot(|snapshot| {
-            let mut scan = KeyScan::new(snapshot, &Selection::Range(query), &[]);
+            let mut scan = KeyScan::new(snapshot, &Selection::Range(query));
             for _ in 0..SAMPLE_ROWS {
                 match scan.next(snapshot)? {
                     Some(row) if !is_number(&row.key) => {}
@@ -269,7 +294,7 @@ impl Layouts<'_> {
     }
 
     /// Pairs the compiled query with what SQLite needs to read each of its tables.
-    fn bind(&self, program: Program) -> Compiled {
+    fn bind(&self, program: Program, ignores_order: bool) -> Compiled {
         // Only the values can show that a guess has gone to the wrong table.
         let is_uncertain = self.catalog.names.has_star || !self.guesses.is_empty();
         let count = self.catalog.tables.borrow().len();
@@ -277,7 +302,10 @@ impl Layouts<'_> {
             let buckets = program.notes.buckets.iter().filter(|(table, _)| *table == index).map(|(_, column)| *column);
             let layout = self.layout(index);
             let with_values = layout.has_fields() || is_uncertain;
-            Arc::new(self.catalog.binding(index, layout, buckets.collect(), with_values))
+            let binding = self.catalog.binding(index, layout);
+            let may_leave_out = with_values && !is_uncertain && binding.table.shape == Shape::Values;
+            let fields = may_leave_out.then(|| self.catalog.names.fields()).flatten();
+            Arc::new(Binding { buckets: buckets.collect(), with_values, fields, ignores_order, ..binding })
         }));
         Compiled { program, bindings }
     }

@@ -10,8 +10,8 @@
 use super::absence;
 use super::catalog::Catalog;
 use super::error::QueryError;
+use super::key_scan::{KeyScan, Selection};
 use super::query::{self, Finished, Page, Purpose};
-use super::snapshot::{KeyScan, Selection};
 use super::text::{Edits, Sql};
 use super::value::Value;
 use super::warnings;
@@ -189,7 +189,7 @@ impl Targets {
             found += page.rows.len() as u64;
             let keys = Selection::Named(page.rows.into_iter().flatten().map(key).collect::<Result<_, _>>()?);
             catalog.with_snapshot(|snapshot| {
-                let mut scan = KeyScan::new(snapshot, &keys, &[]);
+                let mut scan = KeyScan::new(snapshot, &keys);
                 while let Some(row) = scan.next(snapshot)? {
                     let is_string = row.value_type == ValueType::String;
                     Target { key: row.key, revision: row.revision, is_string }.write(&mut out)?;

@@ -11,6 +11,7 @@
 use super::tables::{Shape, Table};
 use super::text::Sql;
 use skink_commands::key::{ElementShape, ValueType};
+use skink_protocol::redis::MAX_SCAN_FIELDS;
 use std::collections::{HashMap, HashSet};
 
 /// The most fields that `*` stands for in one table. SQLite allows 2,000 columns in a result.
@@ -102,6 +103,16 @@ impl Names {
     /// Returns them as they are spelled.
     pub fn spelled(&self) -> impl Iterator<Item = &str> {
         self.spelled.iter().map(String::as_str)
+    }
+
+    /// Returns the fields that they can stand for, in any case. Returns `None` if they are many, or if one may be made
+    /// up for a field whose own name is taken or is not UTF-8.
+    pub fn fields(&self) -> Option<Vec<Vec<u8>>> {
+        let is_made_up = |name: &String| {
+            name.contains('\u{fffd}') || name.rsplit_once('_').is_some_and(|(_, suffix)| suffix.parse::<u64>().is_ok())
+        };
+        (self.folded.len() <= MAX_SCAN_FIELDS && !self.folded.iter().any(is_made_up))
+            .then(|| self.folded.iter().map(|name| name.clone().into()).collect())
     }
 
     /// Returns whether the query has a name, in any case.

@@ -24,7 +24,7 @@ const ROUNDED_INTEGERS: Range<f64> = 9_223_372_036_854_775_808.0..1e39;
 type Function = fn(&Context<'_>) -> Result<Value>;
 
 /// The functions that only the compiler calls, besides [`AS_TYPED`] and those of [`members`].
-const FUNCTIONS: [(&str, Function); 12] = [
+const FUNCTIONS: [(&str, Function); 13] = [
     ("as_number", |call| Ok(as_number(call.get_raw(0)))),
     // A text that is not UTF-8 becomes a blob, for functions that count characters.
     ("as_string", |call| Ok(map_text(call.get_raw(0), |text| Value::of_string(text.into())))),
@@ -34,6 +34,8 @@ const FUNCTIONS: [(&str, Function); 12] = [
     ("compare", |call| Ok(Test::decode(call.get(0)?).apply(call.get_raw(1), call.get_raw(2))?.into())),
     ("bucket", |call| check_digits(call.get_raw(0)).map(bucket)),
     ("key_bound", key_bound),
+    // The operator `MATCH` only tells a table about a comparison that follows it.
+    ("match", |_| Ok(Value::Integer(1))),
     ("sort_key", |call| Ok(key_or_null(call.get_raw(0), |_| {}))),
     ("group_key", |call| Ok(key_or_null(call.get_raw(0), |key| append_spelling(call.get_raw(0), key)))),
     ("ranked", |call| Ok(key_or_null(call.get_raw(0), |key| append_value(call.get_raw(call.len() - 1), key)))),

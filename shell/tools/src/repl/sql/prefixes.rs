@@ -3,7 +3,7 @@
 //! A prefix ends with a colon. It goes no further than the first part that looks like an id, or that has too many
 //! different values. Each key is counted once, under its longest prefix that is listed.
 
-use super::snapshot::KeyRow;
+use super::key_scan::KeyRow;
 use crate::repl::render::{Cell, Grid};
 use skink_protocol::statement::Literal;
 use std::cmp::Reverse;
@@ -153,6 +153,7 @@ mod tests {
             let value_type = if key.ends_with("wait") { ValueType::List } else { ValueType::Hash };
             let (elements, expires_at_ms, contents) = (None, None, Vec::new());
             prefixes.add(&KeyRow {
+                is_whole_hash: false,
                 key: key.into(),
                 value_type,
                 bytes: 2,

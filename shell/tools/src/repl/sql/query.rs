@@ -16,8 +16,9 @@ use super::catalog::{Catalog, Compiled};
 use super::columns::Column;
 use super::error::QueryError;
 use super::functions;
-use super::snapshot::Progress;
+use super::lookups::Lookups;
 use super::value::Value;
+use super::virtual_table;
 use super::warnings;
 use super::worker::Emit;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -66,7 +67,8 @@ pub struct Finished {
 /// Returns whether a query is valid, if its tables have the columns that it names.
 pub fn is_valid(catalog: &Catalog, purpose: Purpose) -> bool {
     let is_accepted = |compiled: Compiled| {
-        open_database(&compiled, Arc::default()).is_ok_and(|database| database.prepare(&compiled.program.sql).is_ok())
+        let run = Lookups::new(compiled.program.sql, compiled.bindings, Arc::default());
+        open_database(&run, false).is_ok_and(|database| database.prepare(&run.sql).is_ok())
     };
     catalog.compile(purpose == Purpose::Change).is_ok_and(is_accepted)
 }
@@ -121,7 +123,8 @@ fn execute(
     on_page: &mut dyn FnMut(Page, bool) -> Result<Option<Page>, QueryError>,
 ) -> Result<Page, QueryError> {
     let failure = |error: Error| catalog.shared.lock().failure.take().unwrap_or(error.into());
-    let (database, columns) = (open_database(attempt, Arc::clone(&catalog.progress))?, &attempt.program.columns);
+    let run = Lookups::new(attempt.program.sql.clone(), attempt.bindings.clone(), Arc::clone(&catalog.progress));
+    let (database, columns) = (open_database(&run, false)?, &attempt.program.columns);
     let mut statement = database.prepare(&attempt.program.sql).map_err(|error| match error {
         // Its position is one in the compiled text.
         Error::SqlInputError { msg, .. } => QueryError::Invalid { message: msg, offset: None, hint: None },
@@ -150,8 +153,11 @@ fn execute(
 
 /// Opens a database with a query's tables, in which a statement can only read, and which has no file but SQLite's
 /// temporary ones.
-fn open_database(query: &Compiled, progress: Arc<Progress>) -> rusqlite::Result<Connection> {
-    let mut database = Connection::open_in_memory()?;
+///
+/// # Errors
+/// Fails if SQLite is out of memory.
+pub fn open_database(run: &Arc<Lookups>, is_scout: bool) -> rusqlite::Result<Connection> {
+    let (mut database, progress) = (Connection::open_in_memory()?, Arc::clone(&run.progress));
     database.execute_batch(&format!("PRAGMA temp_store = FILE; PRAGMA cache_size = -{SORT_MEMORY_KIB}"))?;
     functions::register(&database)?;
     database.progress_handler(STEPS_PER_CHECK, Some(move || progress.check().is_err()))?;
@@ -161,7 +167,7 @@ fn open_database(query: &Compiled, progress: Arc<Progress>) -> rusqlite::Result<
         }
         _ => Authorization::Deny,
     }))?;
-    query.bindings.iter().try_for_each(|binding| binding.register(&database))?;
+    virtual_table::register(&database, run, is_scout)?;
     Ok(database)
 }
 

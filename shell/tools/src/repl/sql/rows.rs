@@ -7,7 +7,8 @@
 
 use super::columns::{Layout, MAX_STAR_FIELDS, Names, Seen, Source};
 use super::error::QueryError;
-use super::snapshot::{KeyRow, KeyScan, Selection, Snapshot};
+use super::key_scan::{KeyRow, KeyScan, Selection};
+use super::snapshot::Snapshot;
 use super::tables::{Shape, Table};
 use super::value::Value;
 use crate::client::{ErrorCode, Pager, Reply};
@@ -48,7 +49,9 @@ pub fn all_keys(table: &Table) -> Option<Selection> {
 /// One pass over some keys of a table.
 pub struct Rows {
     shape: Shape,
-    keys: KeyScan,
+    /// The keys that follow: a single one, or those of a scan.
+    found: Option<KeyRow>,
+    keys: Option<KeyScan>,
     /// Whether the keys are all those of the table.
     is_whole: bool,
     /// The collection whose elements come next.
@@ -56,16 +59,14 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Starts a pass. A pattern's values are read only `with_values`.
-    pub fn new(snapshot: &Snapshot, table: &Table, selection: &Selection, with_values: bool) -> Rows {
-        let contents = match table.shape {
-            Shape::Values if with_values => vec![ValueType::String, ValueType::Hash],
-            Shape::Values | Shape::Keys => Vec::new(),
-            Shape::Elements(value_type) => vec![value_type],
-        };
-        let (keys, is_whole) =
-            (KeyScan::new(snapshot, selection, &contents), all_keys(table).as_ref() == Some(selection));
-        Rows { shape: table.shape, keys, is_whole, collection: None }
+    /// Starts a pass over the keys of a scan, which may be all those of the table.
+    pub fn of_scan(shape: Shape, keys: KeyScan, is_whole: bool) -> Rows {
+        Rows { shape, found: None, keys: Some(keys), is_whole, collection: None }
+    }
+
+    /// Starts a pass over a key that has been looked up.
+    pub fn of_key(shape: Shape, found: Option<KeyRow>) -> Rows {
+        Rows { shape, found, keys: None, is_whole: false, collection: None }
     }
 
     /// Returns the next row, or `None` at the end.
@@ -79,7 +80,8 @@ impl Rows {
             {
                 return Ok(Some(reading.row(&collection.key, collection.done - 1, element)));
             }
-            let Some(mut key) = self.keys.next(reading.snapshot)? else {
+            let scanned = self.keys.as_mut().map(|keys| keys.next(reading.snapshot)).transpose()?.flatten();
+            let Some(mut key) = scanned.or_else(|| self.found.take()) else {
                 reading.seen.is_complete |= self.is_whole;
                 return Ok(None);
             };

@@ -1,6 +1,6 @@
 //! Presents a table to SQLite, as described in <https://sqlite.org/vtab.html>.
 //!
-//! A `Binding` reads a table's rows from the servers, and `Binding::register` makes it known to SQLite. SQLite then
+//! A `Binding` reads a table's rows from the servers, and `register` makes it known to SQLite. SQLite then
 //! calls:
 //!
 //! 1. `connect`, for the declaration of the columns.
@@ -8,22 +8,26 @@
 //!    that helps, the direction of the scan, and the column to index.
 //! 3. `open`, and then `filter` for each scan, with the chosen plan and the values of its conditions. An inner table of
 //!    a join is scanned once for each outer row, so a scan that repeats is answered from a `Spool`, a local copy.
+//!    A scan of one key is answered by `Lookups`.
 //! 4. `eof`, `column` and `next`, for each row.
 //!
-//! Conditions on `key` narrow the scan. They never replace SQLite's own check, so a scan may return too many rows. A
-//! bucket is an extra column that is equal for all spellings of a number, so that SQLite's own `=` can narrow a scan.
+//! Conditions on `key`, and comparisons of fields with literals, narrow the scan. They never replace SQLite's own check,
+//! so a scan may return too many rows. A bucket is an extra column that is equal for all spellings of a number, so that
+//! SQLite's own `=` can narrow a scan.
 //!
 //! rusqlite's traits are `unsafe` because SQLite accesses a table and a cursor through pointers to their C headers.
 //! Both types here are `repr(C)` and start with that header, which is all that the traits require.
 #![allow(unsafe_code, reason = "rusqlite's traits for virtual tables are unsafe to implement")]
 
-use super::columns::{Layout, Names, Seen, Source};
+use super::binding::Binding;
+use super::columns::Source;
 use super::error::QueryError;
-use super::functions::{NUMERIC_KEYS, bucket};
-use super::rows::{Reading, Rows, all_keys};
-use super::snapshot::{Selection, Snapshot};
+use super::functions::NUMERIC_KEYS;
+use super::key_scan::{Condition, Hints, Selection};
+use super::lookups::Lookups;
+use super::rows::{Rows, all_keys};
 use super::spool::{Lookup, Spool};
-use super::tables::{Shape, Table};
+use super::tables::Shape;
 use super::value::Value;
 use parking_lot::Mutex;
 use rusqlite::vtab::{
@@ -31,7 +35,9 @@ use rusqlite::vtab::{
     sqlite3_vtab_cursor,
 };
 use rusqlite::{Connection, Error};
-use skink_commands::command::{Order, Pattern, Range};
+use skink_commands::command::{MAX_KEY_LEN, Order, Pattern, Range};
+use skink_protocol::redis::MAX_SCAN_FIELDS;
+use skink_protocol::statement::Operator;
 use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_int};
 use std::ops::Bound;
@@ -41,83 +47,28 @@ use std::sync::Arc;
 /// How many recent scans of a table are remembered, to notice one that repeats.
 const MAX_RECENT_SCANS: usize = 16;
 
-/// What all tables of a query share.
-#[derive(Debug, Default)]
-pub struct Shared {
-    /// `None` while a query is only checked.
-    pub snapshot: Option<Snapshot>,
-    /// For each table, what has been read from it.
-    pub seen: Vec<Seen>,
-    /// The error behind SQLite's, which can carry only text.
-    pub failure: Option<QueryError>,
+/// A table in one run of a query, or in that of a [scout](super::lookups).
+#[derive(Clone)]
+struct Registration {
+    binding: Arc<Binding>,
+    lookups: Arc<Lookups>,
+    is_scout: bool,
 }
 
-/// A table in one attempt to run a query.
-pub struct Binding {
-    /// The table's number in the query.
-    pub index: usize,
-    /// The table.
-    pub table: Table,
-    /// Its columns.
-    pub layout: Arc<Layout>,
-    /// The indexes of the columns whose [buckets](bucket) follow them in each row.
-    pub buckets: Vec<usize>,
-    /// Whether the values of a pattern's keys are needed.
-    pub with_values: bool,
-    /// The names in the query.
-    pub names: Arc<Names>,
-    /// The state of the query.
-    pub shared: Arc<Mutex<Shared>>,
-}
-
-impl Binding {
-    /// Makes the table known to SQLite.
-    ///
-    /// # Errors
-    /// Fails if SQLite is out of memory.
-    pub fn register(self: &Arc<Binding>, database: &Connection) -> rusqlite::Result<()> {
-        const MODULE: Module<VirtualTable> = Module::eponymous_only_module().without_rowid();
+/// Makes the tables of a query known to SQLite.
+///
+/// # Errors
+/// Fails if SQLite is out of memory.
+pub fn register(database: &Connection, lookups: &Arc<Lookups>, is_scout: bool) -> rusqlite::Result<()> {
+    const MODULE: Module<VirtualTable> = Module::eponymous_only_module().without_rowid();
+    lookups.bindings.iter().try_for_each(|binding| {
+        let registration = Registration { binding: Arc::clone(binding), lookups: Arc::clone(lookups), is_scout };
         database.create_module(
-            format!("table{}", self.index).as_str(),
+            format!("table{}", binding.index).as_str(),
             &MODULE,
-            Some(AssertUnwindSafe(Arc::clone(self))),
+            Some(AssertUnwindSafe(registration)),
         )
-    }
-
-    /// Starts a pass over some keys.
-    pub fn rows(&self, selection: &Selection) -> Rows {
-        let shared = self.shared.lock();
-        Rows::new(
-            shared.snapshot.as_ref().expect("a query runs on a snapshot"),
-            &self.table,
-            selection,
-            self.with_values,
-        )
-    }
-
-    /// Returns the next row of a pass.
-    ///
-    /// # Errors
-    /// Fails if a connection does, or a server answers with an error.
-    pub fn next_row(&self, rows: &mut Rows) -> Result<Option<Vec<Value>>, QueryError> {
-        let Shared { snapshot, seen, .. } = &mut *self.shared.lock();
-        let (snapshot, seen) = (snapshot.as_mut().expect("a query runs on a snapshot"), &mut seen[self.index]);
-        let mut row = rows.next(&mut Reading { snapshot, layout: &self.layout, names: &self.names, seen })?;
-        if let Some(row) = &mut row {
-            self.buckets.iter().for_each(|at| row.push(bucket(row[*at].as_ref())));
-        }
-        Ok(row)
-    }
-
-    fn width(&self) -> usize {
-        self.layout.columns.len() + self.buckets.len()
-    }
-
-    fn fail(&self, error: QueryError) -> Error {
-        let text = error.to_string();
-        self.shared.lock().failure = Some(error);
-        Error::ModuleError(text)
-    }
+    })
 }
 
 /// What a cursor does with the value of one condition. A plan's text has the `code` of each, in the order of the
@@ -138,12 +89,19 @@ enum Usage {
     Probe,
     /// The bucket of a key. It is a [`Usage::Key`], or for a number a [`Usage::Probe`] among the keys that may be one.
     KeyBucket,
+    /// A field's comparison with a literal, which the compiler repeats as a `MATCH`. The value is a [`field_test`].
+    Field,
+}
+
+/// Returns the SQL for the right side of a `MATCH` that tells a table about a comparison of one of its columns.
+pub fn field_test(column: usize, operator: Operator, is_number: bool, literal: &str) -> String {
+    format!("('{column} {} {} ' || {literal})", operator as u8, u8::from(is_number))
 }
 
 impl Usage {
-    const ALL: [Usage; 10] = {
-        use Usage::{Above, Argument, AtLeast, AtMost, Below, Glob, Key, KeyBucket, Like, Probe};
-        [Argument, Key, Above, AtLeast, Below, AtMost, Like, Glob, Probe, KeyBucket]
+    const ALL: [Usage; 11] = {
+        use Usage::{Above, Argument, AtLeast, AtMost, Below, Field, Glob, Key, KeyBucket, Like, Probe};
+        [Argument, Key, Above, AtLeast, Below, AtMost, Like, Glob, Probe, KeyBucket, Field]
     };
 
     fn code(self) -> char {
@@ -172,7 +130,7 @@ impl Usage {
             Usage::AtMost => Range { end: Bound::Included(text.to_vec().into()), ..Range::all() },
             Usage::Like => Range::prefix(&Pattern::Like(text.to_vec().into()).literal_prefix()),
             Usage::Glob => Range::prefix(text.split(|byte| b"*?[\0".contains(byte)).next().unwrap_or(text)),
-            Usage::Argument | Usage::Key | Usage::Probe | Usage::KeyBucket => Range::all(),
+            Usage::Argument | Usage::Key | Usage::Probe | Usage::KeyBucket | Usage::Field => Range::all(),
         }
     }
 }
@@ -185,6 +143,7 @@ pub fn numeric_keys() -> Range {
 /// A scan that has been started before.
 struct RecentScan {
     selection: Selection,
+    hints: Hints,
     /// The column that its spool indexes.
     indexed: Option<usize>,
     starts: u32,
@@ -195,6 +154,8 @@ struct RecentScan {
 struct VirtualTable {
     header: sqlite3_vtab,
     binding: Arc<Binding>,
+    lookups: Arc<Lookups>,
+    is_scout: bool,
     /// The most recent is last.
     recent: Mutex<Vec<RecentScan>>,
 }
@@ -204,38 +165,48 @@ unsafe impl Send for VirtualTable {}
 
 // SAFETY: the type is `repr(C)` and starts with `sqlite3_vtab`.
 unsafe impl VTab for VirtualTable {
-    type Aux = AssertUnwindSafe<Arc<Binding>>;
+    type Aux = AssertUnwindSafe<Registration>;
     type Cursor<'a> = Cursor<'a>;
 
     fn connect(
         _: &mut VTabConnection,
-        binding: Option<&Self::Aux>,
+        registration: Option<&Self::Aux>,
         _: &str,
         _: &str,
         _: &str,
         _: &[&str],
     ) -> rusqlite::Result<(Cow<'static, CStr>, VirtualTable)> {
-        let binding = Arc::clone(binding.expect("every module is registered with its table"));
+        let Registration { binding, lookups, is_scout } =
+            registration.expect("every module is registered with its table").0.clone();
         let declaration = CString::new(binding.layout.declaration(&binding.buckets))?;
-        Ok((declaration.into(), VirtualTable { header: sqlite3_vtab::default(), binding, recent: Mutex::default() }))
+        Ok((
+            declaration.into(),
+            VirtualTable { header: sqlite3_vtab::default(), binding, lookups, is_scout, recent: Mutex::default() },
+        ))
     }
 
     /// Plans a scan. Returns `false` if the conditions lack the table's argument, so that SQLite tries another join
     /// order.
     ///
-    /// The plan's number holds the direction in its lowest bit, and above that the column to index, counted from 1.
+    /// The plan's number holds the direction in its lowest bit, then whether SQLite relies on key order, and above that
+    /// the column to index, counted from 1.
     fn best_index(&self, info: &mut IndexInfo) -> rusqlite::Result<bool> {
-        let Binding { table, layout, buckets, .. } = &*self.binding;
+        let Binding { table, layout, buckets, fields, .. } = &*self.binding;
         // The key is column 0 and the buckets are sorted, so the key's bucket is the first one, if it has any.
         let key_bucket =
             buckets.first().filter(|at| **at == 0 && table.pattern.is_some()).map(|_| layout.columns.len());
-        let (mut usages, mut probe) = (Vec::new(), None);
+        let (mut usages, mut tests, mut probe) = (Vec::new(), Vec::new(), None);
         for (at, constraint) in info.constraints().enumerate().filter(|(_, constraint)| constraint.is_usable()) {
             let Some(column) = usize::try_from(constraint.column()).ok().filter(|it| *it < self.binding.width()) else {
                 continue;
             };
             let usage = Usage::on_key(constraint.operator()).filter(|_| info.collation(at) == Ok("BINARY"));
             match (layout.columns.get(column).map(|it| &it.source), usage) {
+                (Some(Source::Field(_)), _)
+                    if constraint.operator() == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_MATCH =>
+                {
+                    tests.extend(fields.is_some().then_some((at, Usage::Field)));
+                }
                 (Some(Source::Key), Some(usage)) => usages.push((at, usage)),
                 (Some(Source::Argument), Some(Usage::Key)) => usages.push((at, Usage::Argument)),
                 (_, Some(Usage::Key)) if Some(column) == key_bucket => usages.push((at, Usage::KeyBucket)),
@@ -262,16 +233,18 @@ unsafe impl VTab for VirtualTable {
         };
         let probe = probe.filter(|_| !is_lookup);
         usages.extend(probe.map(|(at, _)| (at, Usage::Probe)));
+        usages.extend(tests.into_iter().take(MAX_SCAN_FIELDS));
         for ((at, usage), number) in usages.iter().zip(1..) {
             info.constraint_usage(*at).set_argv_index(number);
-            info.constraint_usage(*at).set_omit(*usage == Usage::Argument);
+            info.constraint_usage(*at).set_omit(matches!(usage, Usage::Argument | Usage::Field));
         }
         // A scan returns its keys in order, so SQLite need not sort for `ORDER BY key`.
         let by_key = info.order_bys().next().filter(|order| order.column() == 0 && info.num_of_order_by() == 1);
         let is_descending = by_key.map(|order| order.is_order_by_desc());
         info.set_order_by_consumed(is_descending.is_some());
+        let indexed = probe.map_or(0, |(_, column)| column as c_int + 1);
         info.set_idx_num(
-            probe.map_or(0, |(_, column)| column as c_int + 1) << 1 | c_int::from(is_descending == Some(true)),
+            indexed << 2 | c_int::from(is_descending.is_some()) << 1 | c_int::from(is_descending == Some(true)),
         );
         info.set_idx_str(&String::from_iter(usages.iter().map(|(_, usage)| usage.code())))?;
         info.set_estimated_rows(rows);
@@ -317,18 +290,41 @@ impl VirtualTable {
         }
     }
 
+    /// Decodes a [`field_test`], unless its literal is too long for the servers.
+    fn condition(&self, test: &Value) -> Option<Condition> {
+        let Value::Text(test) = test else { return None };
+        let mut parts = test.splitn(4, |byte| *byte == b' ');
+        let mut number = || str::from_utf8(parts.next()?).ok()?.parse::<usize>().ok();
+        let field = self.binding.layout.columns.get(number()?)?.source.field()?.to_vec();
+        let (operator, is_number) = (*Operator::ALL.get(number()?)?, number()? == 1);
+        Some(Condition {
+            field,
+            operator,
+            is_number,
+            operand: parts.next().filter(|it| it.len() <= MAX_KEY_LEN)?.into(),
+        })
+    }
+
     /// Counts a start of a scan, and returns its local copy if it keeps repeating. The copy is made at the second start
     /// if it has a column to index, and otherwise at the third, because a subquery may run just twice.
-    fn spool(&self, selection: &Selection, indexed: Option<usize>) -> Result<Option<Arc<Mutex<Spool>>>, QueryError> {
+    fn spool(
+        &self,
+        selection: &Selection,
+        hints: &Hints,
+        indexed: Option<usize>,
+    ) -> Result<Option<Arc<Mutex<Spool>>>, QueryError> {
         let mut recent = self.recent.lock();
-        let mut scan = match recent.iter().position(|it| it.selection == *selection && it.indexed == indexed) {
+        let mut scan = match recent
+            .iter()
+            .position(|it| (&it.selection, &it.hints, it.indexed) == (selection, hints, indexed))
+        {
             Some(at) => recent.remove(at),
-            None => RecentScan { selection: selection.clone(), indexed, starts: 0, spool: None },
+            None => RecentScan { selection: selection.clone(), hints: hints.clone(), indexed, starts: 0, spool: None },
         };
         scan.starts = scan.starts.saturating_add(1);
         if scan.spool.is_none() && scan.starts > if indexed.is_some() { 1 } else { 2 } {
-            let (binding, mut rows) = (&self.binding, self.binding.rows(selection));
-            let spool = Spool::new(binding.width(), indexed, || binding.next_row(&mut rows))?;
+            let (binding, mut rows) = (&self.binding, self.binding.rows(selection, hints.clone()));
+            let spool = Spool::new(binding.width(), indexed, || binding.next_row(&mut rows, self.is_scout))?;
             scan.spool = Some(Arc::new(Mutex::new(spool)));
         }
         let spool = scan.spool.clone();
@@ -342,7 +338,7 @@ impl VirtualTable {
 
 /// Where a cursor gets its rows.
 enum Pass {
-    Remote(Rows),
+    Remote(Box<Rows>),
     Spooled { spool: Arc<Mutex<Spool>>, lookup: Lookup, page: std::vec::IntoIter<Vec<Value>>, has_more: bool },
 }
 
@@ -358,7 +354,7 @@ struct Cursor<'a> {
 impl Cursor<'_> {
     /// Starts a scan, and reads its first row. `plan` is the number that `best_index` has set.
     fn start(&mut self, plan: c_int, mut conditions: Vec<(Usage, Value)>) -> Result<(), QueryError> {
-        let mut indexed = (plan as usize >> 1).checked_sub(1);
+        let mut indexed = (plan as usize >> 2).checked_sub(1);
         // The bucket of a number is a blob, which several keys can share, so the column of the key's bucket is indexed.
         // Any other bucket is the key itself.
         for (usage, value) in conditions.iter_mut().filter(|(usage, _)| *usage == Usage::KeyBucket) {
@@ -370,9 +366,24 @@ impl Cursor<'_> {
         let selection =
             self.table.selection(&conditions, if plan & 1 == 1 { Order::Descending } else { Order::Ascending });
         let is_lookup = conditions.iter().any(|(usage, _)| matches!(usage, Usage::Key | Usage::Argument));
-        let spool = if is_lookup { None } else { self.table.spool(&selection, indexed)? };
-        self.pass = Some(match spool {
-            None => Pass::Remote(self.table.binding.rows(&selection)),
+        let VirtualTable { binding, lookups, is_scout, .. } = self.table;
+        if is_lookup && let Selection::Named(keys) = &selection {
+            let found = match keys.first() {
+                Some(key) if *is_scout => lookups.find_or_note(binding.index, key)?,
+                Some(key) => lookups.find(binding.index, key)?,
+                None => None,
+            };
+            self.pass = Some(Pass::Remote(Rows::of_key(binding.table.shape, found).into()));
+            return self.advance();
+        }
+        let tests = conditions.iter().filter(|(usage, _)| *usage == Usage::Field);
+        let hints = Hints {
+            is_unsorted: binding.ignores_order && plan & 2 == 0,
+            conditions: tests.filter_map(|(_, test)| self.table.condition(test)).collect(),
+            ..Hints::default()
+        };
+        self.pass = Some(match self.table.spool(&selection, &hints, indexed)? {
+            None => Pass::Remote(binding.rows(&selection, hints).into()),
             Some(spool) => {
                 let probe = conditions
                     .into_iter()
@@ -392,7 +403,7 @@ impl Cursor<'_> {
     fn advance(&mut self) -> Result<(), QueryError> {
         self.row = match &mut self.pass {
             None => None,
-            Some(Pass::Remote(rows)) => self.table.binding.next_row(rows)?,
+            Some(Pass::Remote(rows)) => self.table.binding.next_row(rows, self.table.is_scout)?,
             Some(Pass::Spooled { spool, lookup, page, has_more }) => {
                 if page.len() == 0 && *has_more {
                     let (rows, more) = spool.lock().page(lookup)?;

@@ -1,10 +1,10 @@
 //! Warns of results that are probably not what the user meant. Any name is a valid column, so a typo is no error.
 
+use super::binding::Binding;
 use super::catalog::Compiled;
 use super::columns::{Column, MAX_STAR_FIELDS, Seen, Source};
 use super::tables::Shape;
 use super::text::quoted_name;
-use super::virtual_table::Binding;
 use skink_commands::key::ValueType;
 use skink_protocol::statement::Literal;
 use std::sync::Arc;

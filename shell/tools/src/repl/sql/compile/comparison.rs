@@ -5,7 +5,7 @@
 //!
 //! SQLite can use an index only for its own operators. A condition that calls a function of the rule therefore gets a
 //! second one that it implies: that the [buckets](crate::repl::sql::functions::bucket) of both sides are equal, or that
-//! a key is in a range.
+//! a key is in a range. A comparison of a field with a literal gets a `MATCH`, so that the servers can apply it.
 //!
 //! A `Term` is a compiled expression. Its `kinds` tell whether it can be a number or a text, and its `form` whether it
 //! is a literal or a column. Its *source* is the table or subquery that such a column belongs to.
@@ -15,6 +15,7 @@ use super::term::{Collation, Column, Form, Kinds, Term};
 use super::{Compiler, Relation, Result, comma_separated, refuse};
 use crate::repl::sql::functions::{NUMERIC_KEYS, Test};
 use crate::repl::sql::members::Question;
+use crate::repl::sql::virtual_table::field_test;
 use skink_protocol::statement::Operator;
 use sqlite3_parser::ast::{self, Expr, QualifiedName};
 
@@ -103,6 +104,16 @@ fn exact(term: &Term, collation: Option<Collation>) -> String {
     if term.form == Form::Number { format!("'{}'", term.sql) } else { term.folded(collation) }
 }
 
+/// Returns a condition that is always true, and tells a table that one of its fields is compared with a literal.
+fn field_match(left: &Term, comparison: Comparison, right: &Term) -> Option<String> {
+    let (Form::TableColumn { column, .. }, Comparison::Operator(operator)) = (&left.form, comparison) else {
+        return None;
+    };
+    let is_plain = left.kinds == Kinds::STORED && right.is_literal() && left.collation.or(right.collation).is_none();
+    let test = || field_test(*column, operator, right.form == Form::Number, &exact(right, None));
+    is_plain.then(|| format!("{} MATCH {}", left.sql, test()))
+}
+
 /// Joins conditions in a balanced tree, because SQLite limits the depth of an expression.
 fn any_of(conditions: &[String]) -> String {
     match conditions.split_at(conditions.len() / 2) {
@@ -120,6 +131,14 @@ impl<'a> Compiler<'a> {
         if let Some(Column { name, .. }) = outer.find(|it| it.term.sql == left.sql && left.sql == right.sql).cloned() {
             self.doubt_outer(&name);
         }
+        let test = self.test(left, comparison, right, role);
+        match field_match(left, comparison, right).filter(|_| role == Role::Filter) {
+            Some(hint) => format!("({hint} AND {test})"),
+            None => test,
+        }
+    }
+
+    fn test(&mut self, left: &Term, comparison: Comparison, right: &Term, role: Role) -> String {
         let collation = left.collation.or(right.collation);
         if is_native(left, comparison, right) {
             return format!("({} {} {})", native(left, collation), comparison.symbol(), native(right, None));

@@ -83,10 +83,10 @@ fn pin_for_names_writes_back_no_tree() {
         engine.store().execute(&set.into(), context(number)).unwrap();
     }
     let (store, instance) = (engine.store(), Instance::new(2000).unwrap());
-    let before = store.written_bytes();
+    let before = store.file_bytes();
     let list = Command::from(DatabaseCommand::ListRange(RangeQuery::new(Range::all(), u32::MAX)));
     let listed = store.pin_for(Pinning::Names, instance, 1_000).read(&list).unwrap();
-    assert_eq!((listed, store.written_bytes()), (Reply::Array(vec![Reply::Bytes("hash".into())]), before));
+    assert_eq!((listed, store.file_bytes()), (Reply::Array(vec![Reply::Bytes("hash".into())]), before));
     drop(store.pin(instance, 1_000));
-    assert!(store.written_bytes() > before, "the tree was dirty");
+    assert!(store.file_bytes() > before, "the tree was dirty");
 }

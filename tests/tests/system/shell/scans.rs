@@ -73,8 +73,14 @@ fn server_leaves_out_what_a_query_does_not_need() {
             (&format!("SELECT count(*) {} AND u.age = 3", JOIN.replace("CROSS", "LEFT")), "6000"),
         ],
     );
-    // A spelling beyond the sample still stops a change.
-    write(&server, ["HSET user:z Age 3"]);
+    let in_order = "SELECT substr(\"group_concat\"(age, ' '), 1, 8) FROM 'user:%' GROUP BY note";
+    expect(
+        &server,
+        &[("SELECT key, type FROM 'user:%' WHERE boss > 2998 AND age = 49", "user:5999,hash"), (in_order, "0 1 10 0")],
+    );
+    // A spelling beyond the sample counts, even in a hash that fails the comparison.
+    write(&server, ["HSET user:z Age 4"]);
+    expect(&server, &[("SELECT count(*) FROM 'user:%' WHERE Age = 3", "0")]);
     let said = ask(&server, "DELETE WHERE KEY IN (SELECT key FROM 'user:%' WHERE age = 3)");
     assert!(said.code == Some(1) && said.err.contains("Age"), "{}", said.err);
 }

@@ -37,8 +37,10 @@ pub struct Binding {
     pub buckets: Vec<usize>,
     /// Whether the values of a pattern's keys are needed.
     pub with_values: bool,
-    /// If the servers may leave out hashes and fields that the query does not use: the fields that it may use.
-    pub fields: Option<Vec<Vec<u8>>>,
+    /// The fields that the query may use, or none if the servers must send all.
+    pub fields: Vec<Vec<u8>>,
+    /// Whether the servers may leave out the hashes that fail a comparison.
+    pub may_filter: bool,
     /// Whether the result is the same for any order of the rows.
     pub ignores_order: bool,
     /// The names in the query.
@@ -54,8 +56,7 @@ impl Binding {
             Shape::Values | Shape::Keys => Vec::new(),
             Shape::Elements(value_type) => vec![value_type],
         };
-        let fields = self.fields.clone().unwrap_or_default();
-        KeyScan::with_contents(snapshot, selection, contents, Hints { fields, ..hints })
+        KeyScan::with_contents(snapshot, selection, contents, Hints { fields: self.fields.clone(), ..hints })
     }
 
     /// Starts a pass over some keys.

@@ -132,7 +132,7 @@ impl Catalog {
                     guesses.push(name);
                 }
                 Ok(program) if self.finds_borrowed_name(&program)? => layouts.guesses.clear(),
-                Ok(program) => return Ok(layouts.bind(program, !only_keys && self.ignores_order())),
+                Ok(program) => return Ok(layouts.bind(program, only_keys)),
             }
         }
     }
@@ -196,7 +196,8 @@ impl Catalog {
             layout,
             buckets: Vec::new(),
             with_values: true,
-            fields: None,
+            fields: Vec::new(),
+            may_filter: false,
             ignores_order: false,
             names,
             shared,
@@ -206,14 +207,12 @@ impl Catalog {
     /// Returns whether the query is a single `SELECT` that groups or totals its rows, so that their
     /// order does not matter.
     fn ignores_order(&self) -> bool {
-        const ORDERED: &str = "OVER group_concat string_agg json_group_array json_group_object jsonb_group_array \
+        const ORDERED: &str = "group_concat string_agg json_group_array json_group_object jsonb_group_array \
             jsonb_group_object";
         let count = |words| (0..self.sql.len()).filter(|at| self.sql.is(*at, words)).count();
+        let has_ordered = count("OVER") > 0 || ORDERED.split(' ').any(|name| self.names.has(name.as_bytes()));
         let starts_with_total = self.sql.is(1, "count sum total avg") && self.sql.is(2, "(");
-        self.sql.is(0, "SELECT")
-            && count("SELECT") == 1
-            && count(ORDERED) == 0
-            && (starts_with_total || count("GROUP") > 0)
+        self.sql.is(0, "SELECT") && count("SELECT") == 1 && !has_ordered && (starts_with_total || count("GROUP") > 0)
     }
 
     /// Returns a table's number. Its first rows are read at once, so that most queries get their columns right at the
@@ -294,7 +293,8 @@ impl Layouts<'_> {
     }
 
     /// Pairs the compiled query with what SQLite needs to read each of its tables.
-    fn bind(&self, program: Program, ignores_order: bool) -> Compiled {
+    fn bind(&self, program: Program, only_keys: bool) -> Compiled {
+        let (names, ignores_order) = (&self.catalog.names, !only_keys && self.catalog.ignores_order());
         // Only the values can show that a guess has gone to the wrong table.
         let is_uncertain = self.catalog.names.has_star || !self.guesses.is_empty();
         let count = self.catalog.tables.borrow().len();
@@ -304,8 +304,12 @@ impl Layouts<'_> {
             let with_values = layout.has_fields() || is_uncertain;
             let binding = self.catalog.binding(index, layout);
             let may_leave_out = with_values && !is_uncertain && binding.table.shape == Shape::Values;
-            let fields = may_leave_out.then(|| self.catalog.names.fields()).flatten();
-            Arc::new(Binding { buckets: buckets.collect(), with_values, fields, ignores_order, ..binding })
+            let fields = may_leave_out.then(|| names.fields()).flatten().unwrap_or_default();
+            // Any hash can have another spelling of a field. That stops a change, and takes over a column if it is the
+            // spelling in the query.
+            let mut known = binding.layout.columns.iter().filter_map(|column| column.source.field());
+            let may_filter = !only_keys && !fields.is_empty() && known.all(|field| names.has_exactly(field));
+            Arc::new(Binding { buckets: buckets.collect(), with_values, fields, may_filter, ignores_order, ..binding })
         }));
         Compiled { program, bindings }
     }

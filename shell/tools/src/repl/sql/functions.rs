@@ -23,8 +23,8 @@ const ROUNDED_INTEGERS: Range<f64> = 9_223_372_036_854_775_808.0..1e39;
 
 type Function = fn(&Context<'_>) -> Result<Value>;
 
-/// The functions that only the compiler calls, besides [`AS_TYPED`] and those of [`members`].
-const FUNCTIONS: [(&str, Function); 13] = [
+/// The functions that only the compiler calls, besides [`AS_TYPED`], [`MATCH`] and those of [`members`].
+const FUNCTIONS: [(&str, Function); 12] = [
     ("as_number", |call| Ok(as_number(call.get_raw(0)))),
     // A text that is not UTF-8 becomes a blob, for functions that count characters.
     ("as_string", |call| Ok(map_text(call.get_raw(0), |text| Value::of_string(text.into())))),
@@ -34,8 +34,6 @@ const FUNCTIONS: [(&str, Function); 13] = [
     ("compare", |call| Ok(Test::decode(call.get(0)?).apply(call.get_raw(1), call.get_raw(2))?.into())),
     ("bucket", |call| check_digits(call.get_raw(0)).map(bucket)),
     ("key_bound", key_bound),
-    // The operator `MATCH` only tells a table about a comparison that follows it.
-    ("match", |_| Ok(Value::Integer(1))),
     ("sort_key", |call| Ok(key_or_null(call.get_raw(0), |_| {}))),
     ("group_key", |call| Ok(key_or_null(call.get_raw(0), |key| append_spelling(call.get_raw(0), key)))),
     ("ranked", |call| Ok(key_or_null(call.get_raw(0), |key| append_value(call.get_raw(call.len() - 1), key)))),
@@ -43,10 +41,13 @@ const FUNCTIONS: [(&str, Function); 13] = [
     ("with_backslashes", with_backslashes),
 ];
 const AS_TYPED: &str = "as_typed";
+const MATCH: &str = "match";
 
 /// Returns whether only the compiler may call a function.
 pub fn is_internal(name: &str) -> bool {
-    FUNCTIONS.iter().any(|(other, _)| *other == name) || name == AS_TYPED || members::FUNCTIONS.contains(&name)
+    FUNCTIONS.iter().any(|(other, _)| *other == name)
+        || [AS_TYPED, MATCH].contains(&name)
+        || members::FUNCTIONS.contains(&name)
 }
 
 /// Adds the functions to a database, and replaces its `LIKE` with that of statements.
@@ -58,6 +59,8 @@ pub fn register(database: &Connection) -> Result<()> {
     for (name, function) in FUNCTIONS {
         database.create_scalar_function(name, -1, pure, move |call| function(call))?;
     }
+    // The operator `MATCH` only tells a table about a comparison that follows it.
+    database.create_scalar_function(MATCH, 2, pure, |_| Ok(true))?;
     let keeps_json = pure | FunctionFlags::SQLITE_SUBTYPE | FunctionFlags::SQLITE_RESULT_SUBTYPE;
     database.create_scalar_function(AS_TYPED, 1, keeps_json, |call| Ok(as_typed(call)))?;
     database.create_scalar_function("like", 2, pure, |call| {

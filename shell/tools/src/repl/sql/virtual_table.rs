@@ -191,7 +191,7 @@ unsafe impl VTab for VirtualTable {
     /// The plan's number holds the direction in its lowest bit, then whether SQLite relies on key order, and above that
     /// the column to index, counted from 1.
     fn best_index(&self, info: &mut IndexInfo) -> rusqlite::Result<bool> {
-        let Binding { table, layout, buckets, fields, .. } = &*self.binding;
+        let Binding { table, layout, buckets, may_filter, .. } = &*self.binding;
         // The key is column 0 and the buckets are sorted, so the key's bucket is the first one, if it has any.
         let key_bucket =
             buckets.first().filter(|at| **at == 0 && table.pattern.is_some()).map(|_| layout.columns.len());
@@ -205,7 +205,7 @@ unsafe impl VTab for VirtualTable {
                 (Some(Source::Field(_)), _)
                     if constraint.operator() == IndexConstraintOp::SQLITE_INDEX_CONSTRAINT_MATCH =>
                 {
-                    tests.extend(fields.is_some().then_some((at, Usage::Field)));
+                    tests.extend(may_filter.then_some((at, Usage::Field)));
                 }
                 (Some(Source::Key), Some(usage)) => usages.push((at, usage)),
                 (Some(Source::Argument), Some(Usage::Key)) => usages.push((at, Usage::Argument)),

@@ -93,7 +93,7 @@ fn scan_takes_fields_and_conditions_and_any_order() {
     wire.exchange("HSET a n 9 x 1; HSET b N 10; HSET c x 1; SET d 1; STATEMENT SNAPSHOT", ":2; :1; :1; +OK; 0-16383");
     let mut scan = |options: &str| {
         let reply = wire.say(&format!("STATEMENT SCAN CONTENTS hash {options}"));
-        let words = reply.lines().filter(|line| !line.starts_with(['*', '$', ':', '+']));
+        let words = reply.split_terminator(r"\r\n").filter(|line| !line.starts_with(['*', '$', ':', '+']));
         Vec::from_iter(words).join(" ")
     };
     assert_eq!(scan("FIELD n"), "a n 9 b N 10 c d");

@@ -15,7 +15,9 @@ TIMEOUT_SECONDS = 300
 # Valgrind counts each byte of a `rep` instruction, so the C library must not copy or fill with them.
 GLIBC_TUNABLES = "glibc.cpu.x86_rep_stosb_threshold=0x40000000:glibc.cpu.x86_rep_movsb_threshold=0x40000000"
 # The simulated caches, as bytes, ways and bytes per line. The last level has the size of a usual second level.
-CACHES = ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64"]
+# The instruction cache is small and fully associative, so that it counts how much code a request runs through. With the
+# usual 32 KiB and 8 ways, the linker's order of functions changes the count by a quarter.
+CACHES = ["--cache-sim=yes", "--I1=4096,64,64", "--D1=32768,8,64", "--LL=1048576,16,64"]
 # What is counted, and the events of Callgrind that add up to it.
 EVENTS = {
     "instructions": ["Ir"],

@@ -13,7 +13,7 @@
 //! log/          the write-ahead log (WAL)
 //! outline/      the WAL's sidecar index
 //! history/      the server's event history; not part of the state
-//! archive/      checkpoints and executed batches, for point-in-time restore
+//! archive/      restore points; checkpoints and executed batches, for point-in-time restore
 //! BACKUP        the backup's path, during an on-demand restore
 //! incoming/     a donor's checkpoint while it is being received; not part of the state
 //! lost+found/   the list of the keys that a salvage has lost; not part of the state

@@ -219,7 +219,9 @@ impl Engine {
     /// # Errors
     /// On a full disk, earlier checkpoints stay intact and the caller can retry later. Any other fault is fatal.
     pub fn checkpoint(&self, cut: &Cut, is_clean_stop: bool) -> Result<CheckpointInfo, Fault> {
-        self.checkpoints.checkpoint(cut, is_clean_stop, &self.maintenance)
+        self.archive
+            .points()
+            .around_checkpoint(cut, || self.checkpoints.checkpoint(cut, is_clean_stop, &self.maintenance))
     }
 }
 

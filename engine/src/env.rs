@@ -97,6 +97,8 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Returns the bytes available to this process on the file system of `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Returns the size of that file system, in bytes.
+    fn total_bytes(&self, path: &Path) -> io::Result<u64>;
 
     /// Calls `job` for each number below `count`, concurrently if possible, so that their syncs can share one disk
     /// cache flush.

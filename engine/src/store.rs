@@ -42,6 +42,7 @@ pub use pinned::{PinnedCut, Pinning};
 pub(crate) use snapshot::view_of;
 
 use crate::command::family::script_index::{INDEX_NAME, IndexEntry, ScriptId};
+use crate::command::restore_point::PointNote;
 use crate::command::{
     Access, AtomicSettings, CommandError, EvaluationSettings, EventClass, KeyTable, Ownership, Plan, Settings,
 };
@@ -50,7 +51,7 @@ use crate::directory::manifest::Manifest;
 use crate::env::memory::MemoryBudget;
 use crate::error::Fault;
 use crate::key::{Generation, Key, KeyBuf, KeyHash, SegmentId, Space};
-use crate::position::Instance;
+use crate::position::{Instance, Revision};
 use crate::segment::{ExpiredKeys, Place, Segment, SegmentCut, SegmentGuard, backup_backed_len};
 use generations::Generations;
 use layout::Layout;
@@ -88,6 +89,8 @@ pub struct Store {
     large_write: Mutex<()>,
     changes: Arc<ChangeFeed>,
     outbox: Mutex<Outbox>,
+    /// The executed notes about restore points that the archive has yet to save, with their revisions.
+    pub(crate) point_notes: Mutex<Vec<(Revision, PointNote)>>,
     /// Expired keys that commands have looked for, while subscribers wait for `expired` events.
     expired_reads: Mutex<BTreeSet<KeyBuf>>,
     /// During a hand-off, those of the donor's cut.
@@ -129,6 +132,7 @@ impl Store {
             large_write: Mutex::default(),
             changes: Arc::default(),
             outbox: Mutex::new(outbox),
+            point_notes: Mutex::default(),
             expired_reads: Mutex::default(),
             settings: AtomicSettings::new(manifest.settings.clone()),
             ahead: AtomicU64::new(0),

@@ -39,6 +39,7 @@ mod plan;
 mod range;
 pub mod rdb;
 mod reply;
+pub mod restore_point;
 mod settings;
 mod sizes;
 

@@ -10,23 +10,29 @@
 //! as usual and startup reads nothing here. It calls `extend`, then `append` for each batch, and `finish`. Short spans
 //! are then merged into longer ones. Between checkpoints, `maintain` adds bases and removes old history.
 //!
+//! The [restore points](Points) are bases too. They need no spans, and have a folder of their own, so that they neither
+//! end with the history nor enter backups.
+//!
 //! The database never depends on its archive. After a failure the archive continues at a new base, and on a full disk
 //! it is given up before writes are refused.
 
 mod corruption;
 mod merge;
+mod points;
 mod span;
 mod timeline;
 
 #[cfg(test)]
 mod tests;
 
+pub use points::{Listed, Point, Points, Preparation};
 pub use span::{ArchivedBatch, Span, SpanReader};
 pub use timeline::{Base, Extent, Mark, Timeline, chain, ranges};
 
-use crate::checkpoint::Checkpoints;
+use crate::checkpoint::{Checkpoints, PinnedCheckpoint};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
+use crate::env::Disk;
 use crate::error::Fault;
 use crate::files;
 use crate::key::SegmentId;
@@ -61,6 +67,7 @@ pub struct Archive {
     store: Arc<Store>,
     space: Arc<DiskSpace>,
     checkpoints: Arc<Checkpoints>,
+    points: Points,
     folder: PathBuf,
     retention: Mutex<Option<Duration>>,
     /// The contents, readable without waiting for IO. Empty until the folder has been read.
@@ -107,8 +114,28 @@ impl Archive {
         checkpoints: Arc<Checkpoints>,
     ) -> Archive {
         let folder = data.directory.archive();
+        let points = Points::new(Arc::clone(&data), Arc::clone(&store), Arc::clone(&space), Arc::clone(&checkpoints));
         let (retention, timeline, upkeep, is_read, pins, suspects, gaps) = Default::default();
-        Archive { data, store, space, checkpoints, folder, retention, timeline, upkeep, is_read, pins, suspects, gaps }
+        Archive {
+            data,
+            store,
+            space,
+            checkpoints,
+            points,
+            folder,
+            retention,
+            timeline,
+            upkeep,
+            is_read,
+            pins,
+            suspects,
+            gaps,
+        }
+    }
+
+    /// Returns the restore points.
+    pub fn points(&self) -> &Points {
+        &self.points
     }
 
     /// Sets how far back restores must reach. With `None`, the default, an existing archive neither grows nor expires.
@@ -162,6 +189,10 @@ impl Archive {
             self.scrub(id);
             return true;
         }
+        // They give up their space before the history does.
+        if self.points.maintain() {
+            return true;
+        }
         let step = self.locked(|upkeep| {
             if self.remove_garbage(upkeep)? || self.give_up_space(upkeep)? {
                 return Ok(true);
@@ -212,7 +243,7 @@ impl Archive {
         // Startup fell back to an older checkpoint, and overwrites the bytes that these bases share with it (S1).
         let newest = self.checkpoints.last_checkpoint();
         while let Some(base) = timeline.bases.pop_if(|base| base.mark.instance > newest) {
-            self.retire(&base.folder)?;
+            retire(disk, &base.folder)?;
         }
         if self.retention().is_none() && !timeline.bases.is_empty() {
             let folder = self.folder.display();
@@ -245,20 +276,9 @@ impl Archive {
         if is_included && timeline.bases.last().is_some_and(is_recent) || self.space.is_too_full_for_archive() {
             return Ok(());
         }
-        let (disk, new) = (self.data.disk(), self.folder.join(NEW_BASE));
-        let folder = Manifest::folder(&self.folder, instance);
-        // An unusable base may have this name.
-        [&new, &folder].into_iter().try_for_each(|left| files::remove_folder(disk, left))?;
-        disk.create_folder(&new).map_err(Fault::io("creating", &new))?;
         // Index images would only speed up a restore.
         let manifest = Manifest { images: BTreeSet::new(), ..checkpoint.manifest().clone() };
-        for (id, cut) in manifest.files() {
-            let name = Place::segment_name(id, cut.generation);
-            checkpoint.link(&name, &new.join(&name))?;
-        }
-        files::write_atomically(disk, &Manifest::path(&new), &manifest.encode())?;
-        disk.rename(&new, &folder).map_err(Fault::io("renaming", &new))?;
-        self.sync(&self.folder)?;
+        let folder = link_base(self.data.disk(), &checkpoint, &manifest, &self.folder)?;
         self.sync(self.data.directory.root())?;
         if let Some(before) = timeline.ranges().last().filter(|_| !is_included) {
             let (after, resumes) = (before.to.instance.get(), instance.get());
@@ -316,18 +336,7 @@ impl Archive {
             timeline.spans.retain(|span| span.extent.to.instance > first);
         });
         upkeep.has_garbage = true;
-        self.retire(&oldest.folder)
-    }
-
-    /// Renames a base durably, so that a crash during its removal leaves no partial base under a valid name.
-    fn retire(&self, base: &Path) -> Result<(), Fault> {
-        let (disk, old) = (self.data.disk(), base.with_extension(OLD));
-        files::remove_folder(disk, &old)?;
-        match disk.rename(base, &old) {
-            Ok(()) => self.sync(&self.folder),
-            // On some file systems a rename needs space. Without its manifest, the folder is no base either.
-            Err(_) => files::remove_incrementally(disk, &Manifest::path(base)),
-        }
+        retire(self.data.disk(), &oldest.folder)
     }
 
     /// Removes one retired base, or one file that precedes the oldest base. Returns whether there was one.
@@ -367,6 +376,44 @@ impl Archive {
 
     fn sync(&self, folder: &Path) -> Result<(), Fault> {
         self.data.disk().sync_folder(folder).map_err(Fault::sync(folder))
+    }
+}
+
+/// Durably makes a checkpoint a base in `parent`, with the files that `manifest` lists. Returns the base's folder.
+fn link_base(
+    disk: &dyn Disk,
+    checkpoint: &PinnedCheckpoint,
+    manifest: &Manifest,
+    parent: &Path,
+) -> Result<PathBuf, Fault> {
+    let (new, folder) = (parent.join(NEW_BASE), Manifest::folder(parent, manifest.instance));
+    // An unusable base may have this name.
+    [&new, &folder].into_iter().try_for_each(|left| files::remove_folder(disk, left))?;
+    disk.create_folder(&new).map_err(Fault::io("creating", &new))?;
+    let link = || {
+        for (id, cut) in manifest.files() {
+            let image = manifest.images.contains(&id).then(|| Place::image_name(id, cut.generation));
+            for name in image.into_iter().chain([Place::segment_name(id, cut.generation)]) {
+                checkpoint.link(&name, &new.join(&name))?;
+            }
+        }
+        files::write_atomically(disk, &Manifest::path(&new), &manifest.encode())?;
+        disk.rename(&new, &folder).map_err(Fault::io("renaming", &new))
+    };
+    // Best effort: the links would keep their files' space until the next start.
+    link().inspect_err(|_| drop(files::remove_folder(disk, &new)))?;
+    disk.sync_folder(parent).map_err(Fault::sync(parent))?;
+    Ok(folder)
+}
+
+/// Renames a base durably, so that a crash during its removal leaves no partial base under a valid name.
+fn retire(disk: &dyn Disk, base: &Path) -> Result<(), Fault> {
+    let (old, parent) = (base.with_extension(OLD), base.parent().unwrap_or(base));
+    files::remove_folder(disk, &old)?;
+    match disk.rename(base, &old) {
+        Ok(()) => disk.sync_folder(parent).map_err(Fault::sync(parent)),
+        // On some file systems a rename needs space. Without its manifest, the folder is no base either.
+        Err(_) => files::remove_incrementally(disk, &Manifest::path(base)),
     }
 }
 

@@ -25,6 +25,7 @@ mod tests;
 
 pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
 pub use fetch::Source;
+pub use names::is_repository;
 pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};
 pub use shards::shard_names;
@@ -36,10 +37,12 @@ use crate::directory::{Directory, names::is_checkpoint_file};
 use crate::env::{Disk, Environment};
 use crate::error::Fault;
 use crate::files;
+use crate::position::Instance;
 use fetch::{Fetch, Previous};
 use fetch_archive::{HistoryFetch, KeptHistory};
 use names::{BackupName, MARKER, PARTIAL, PRUNED};
 use std::io::ErrorKind;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 /// A backup that was added to a repository.
@@ -204,16 +207,26 @@ impl Repository {
     }
 
     /// Removes all but the newest `keep` backups. A backup stays if it is being read, holds foreign files, fills a gap
-    /// in the history of those that stay, or does not provably belong to the cluster of the newest one. The last kind
-    /// does not count towards `keep`, nor does a backup with a file that `damage` names.
+    /// in the history of those that stay, is the last one before one of the `deletions`, or does not provably belong to
+    /// the cluster of the newest one. The last kind does not count towards `keep`, nor does a backup with a file that
+    /// `damage` names. A deletion is given as the last instance before it, and its description.
     ///
     /// # Errors
     /// Fails on an IO error. The next call finishes an interrupted removal.
-    pub fn prune(&self, keep: std::num::NonZeroUsize, damage: &[Fault]) -> Result<Pruned, Fault> {
+    pub fn prune(
+        &self,
+        keep: NonZeroUsize,
+        damage: &[Fault],
+        deletions: &[(Instance, String)],
+    ) -> Result<Pruned, Fault> {
         let (disk, root, mut pruned) = (self.disk(), &self.root, Pruned::default());
         let (mut shape, mut kept, mut history) = (None, 0, KeptHistory::default());
+        // The instance of the backup that was visited last.
+        let mut newer = Instance::ZERO;
         for folder in names::backups(disk, root)?.iter().rev().map(|backup| backup.path(root)) {
-            let reason = match Manifest::read(disk, &folder) {
+            let (read, later) = (Manifest::read(disk, &folder), newer);
+            newer = read.as_ref().map_or(newer, |manifest| manifest.instance);
+            let reason = match read {
                 Err(fault) => Some(format!("{}; remove it by hand", fault.without_advice())),
                 Ok(manifest) if *shape.get_or_insert(manifest.shape) != manifest.shape => {
                     Some("it belongs to another cluster".into())
@@ -223,6 +236,11 @@ impl Repository {
                     let is_here = |it: &Fault| matches!(it, Fault::Corrupt { path, .. } if path.starts_with(&folder));
                     kept += usize::from(!damage.iter().any(is_here));
                     continue;
+                }
+                Ok(manifest)
+                    if let Some((_, what)) = deletions.iter().find(|it| (manifest.instance..later).contains(&it.0)) =>
+                {
+                    Some(format!("it is the last one from before {what}, and stays for a day after that"))
                 }
                 Ok(manifest) if history.fill_gap(disk, &folder, &manifest) => {
                     Some("it fills a gap in the history of the newer backups".into())

@@ -53,6 +53,8 @@ pub struct Cut {
     pub segments: Vec<SegmentCut>,
     /// Whether the other replicas cut at this instance too. Its checkpoint then outlasts later ones that are local.
     pub is_shared: bool,
+    /// Whether its checkpoint becomes a restore point.
+    pub is_point: bool,
     /// The number of replaced files ever queued for removal when the cut was taken. Its checkpoint may remove those.
     replaced: u64,
     /// The store's count of written bytes when the cut was taken.
@@ -142,8 +144,19 @@ impl Checkpoints {
         assert!(ordering.len() <= MAX_ORDERING_LEN, "consensus state exceeds MAX_ORDERING_LEN");
         self.store.write_back_for_cut()?;
         let (segments, replaced) = self.store.generations().cut(instance);
-        let (settings, written, is_shared) = (self.store.settings(), self.store.written_bytes(), false);
-        Ok(Cut { instance, time_ms, settings, log_position, proxies, ordering, segments, is_shared, replaced, written })
+        Ok(Cut {
+            instance,
+            time_ms,
+            settings: self.store.settings(),
+            log_position,
+            proxies,
+            ordering,
+            segments,
+            is_shared: false,
+            is_point: false,
+            replaced,
+            written: self.store.written_bytes(),
+        })
     }
 
     /// Abandons a cut that will not become a checkpoint, so that the files it references can be removed.

@@ -160,6 +160,7 @@ pub(crate) fn place(environment: &Environment, directory: &Directory, shape: &Sh
         image_repairs: Arc::default(),
         reserved_bytes: Arc::default(),
         backup_backed: Arc::default(),
+        listed_images: None,
         seed: shape.seed,
         segments: shape.segments,
         capacity: (ADDRESS_BUDGET / u64::from(shape.segments)).min(MAX_SEGMENT_LEN),

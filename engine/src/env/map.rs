@@ -57,12 +57,15 @@ pub(super) enum Backing {
 }
 
 impl Backing {
-    /// Maps at least `len` bytes of a file that may grow to `capacity`.
+    /// Maps at least `len` bytes of a file that may grow to `capacity`. The map is read-only if the descriptor is.
     pub(super) fn map(file: &std::fs::File, len: u64, capacity: u64) -> io::Result<Backing> {
         let limits = Limits::of_process();
         let len = limits.mapping_len(len, capacity);
         let (reservation, is_mapped) = (Reservation::new(limits, len)?, MappedFile::note(file)?);
-        match memmap2::MmapOptions::new().len(usize::try_from(len).map_err(io::Error::other)?).map_raw(file) {
+        let mut options = memmap2::MmapOptions::new();
+        options.len(usize::try_from(len).map_err(io::Error::other)?);
+        let is_writable = rustix::fs::fcntl_getfl(file)?.contains(rustix::fs::OFlags::RDWR);
+        match if is_writable { options.map_raw(file) } else { options.map_raw_read_only(file) } {
             Ok(map) => Ok(Backing::File { map, _is_mapped: is_mapped, _reservation: reservation }),
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => Err(limits.shortage().into()),
             Err(error) => Err(error),

@@ -537,4 +537,8 @@ impl Disk for SimDisk {
     fn free_bytes(&self, _path: &Path) -> io::Result<u64> {
         self.with(self.age(), |world| Ok(world.free()))
     }
+
+    fn total_bytes(&self, _path: &Path) -> io::Result<u64> {
+        self.with(self.age(), |world| Ok(world.size))
+    }
 }

@@ -24,6 +24,7 @@ use crate::files::page::{self, PAGE_LEN};
 use crate::key::{FileId, Generation, SegmentId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -76,6 +77,9 @@ pub(crate) struct Place {
     pub(crate) backup_backed: Arc<BackupBacked>,
     /// Maximum length of a segment file, in bytes.
     pub(crate) capacity: u64,
+    /// Set if the files are those of a restore point or a backup, to which nothing is appended. Any other image in its
+    /// folder may belong to other records.
+    pub(crate) listed_images: Option<Arc<BTreeSet<SegmentId>>>,
     /// The free bytes of the disk that preallocation and index images must leave (S6).
     pub(crate) reserved_bytes: Arc<AtomicU64>,
 }
@@ -176,7 +180,7 @@ pub(super) fn install(place: &Place, id: SegmentId, cut: &SegmentCut) -> Result<
     let image_path = place.checkpoint.lock().as_ref().map(|folder| folder.join(Place::image_name(id, cut.generation)));
     let mut corruption = None;
     // Startup never uses images outside checkpoints, because they may cover records lost in a crash.
-    if let Some(path) = image_path {
+    if let Some(path) = image_path.filter(|_| place.listed_images.as_ref().is_none_or(|images| images.contains(&id))) {
         match open_image(place, id, cut.generation, &path) {
             Ok(Some((covered, totals, image))) if covered <= cut.length => {
                 installed.pointer_sum = image.pointer_sum();
@@ -242,11 +246,17 @@ impl Installed {
 }
 
 fn map(place: &Place, cut: &SegmentCut, path: &Path) -> Result<Appender, Fault> {
-    let file = place.environment.disk.open(path, Open::ReadWrite).map_err(Fault::io("opening", path))?;
-    file.map_append(place.capacity, cut.length).map_err(|error| match error.kind() {
+    let is_read_only = place.listed_images.is_some();
+    let (how, capacity) = if is_read_only { (Open::Read, 0) } else { (Open::ReadWrite, place.capacity) };
+    let file = place.environment.disk.open(path, how).map_err(Fault::io("opening", path))?;
+    let mut appender = file.map_append(capacity, cut.length).map_err(|error| match error.kind() {
         std::io::ErrorKind::UnexpectedEof => Fault::corrupt(path, cut.length, error.to_string()),
         _ => Fault::io("mapping", path)(error),
-    })
+    })?;
+    if is_read_only {
+        appender.close();
+    }
+    Ok(appender)
 }
 
 fn check_header(place: &Place, id: SegmentId, generation: Generation, file: &AppendFile) -> Result<(), Fault> {

@@ -134,6 +134,9 @@ impl Store {
         };
         self.data.record_version(settings.version)?;
         self.set_settings(settings);
+        if let Action::Note(note) = action {
+            self.point_notes.lock().push((context.revision, (**note).clone()));
+        }
         Ok(Reply::Written(context.revision))
     }
 

@@ -84,4 +84,8 @@ impl<F: Fn(&Path, Touch) -> io::Result<()> + Send + Sync + 'static> Disk for Wat
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.disk.free_bytes(path)
     }
+
+    fn total_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.disk.total_bytes(path)
+    }
 }

@@ -29,6 +29,7 @@ use super::family::string::{Put, StringCommand};
 use super::notification::{Notifications, Publish};
 use super::ownership::OwnershipChange;
 use super::reply::{CommandError, Reply};
+use super::restore_point::PointNote;
 use crate::key::{Key, Space};
 use crate::version::{ClusterVersion, Since};
 use bytes::Bytes;
@@ -94,6 +95,8 @@ pub enum Action {
     Dump(DumpCommand),
     /// Writes or deletes keys of slots that the shard does not own. It is never part of a transaction.
     Migrate(Page),
+    /// Tells the replicas about their restore points: [`Reply::Written`]. It is never part of a transaction.
+    Note(Box<PointNote>),
 }
 
 /// Implements the conversion of each family's command into its variant of [`Action`].
@@ -128,6 +131,7 @@ into_action! {
     Dump(DumpCommand),
     Row(RowCommand),
     ChangeOwnership(OwnershipChange),
+    Note(PointNote),
     Migrate(Page),
 }
 
@@ -165,6 +169,7 @@ impl Action {
                 Description::barrier(Since::Always)
             }
             Action::Finalize(version) => Description::barrier((*version).into()),
+            Action::Note(_) => Description::barrier(Since::V10),
         };
         #[cfg(any(test, feature = "testing"))]
         super::description::counts::count(&description);
@@ -193,7 +198,7 @@ impl Action {
             Action::Publish(command) => command.evaluate(cx),
             Action::Delivery(command) => command.evaluate(cx),
             // The settings are not a record, so the store changes them itself.
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => {
+            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) | Action::Note(_) => {
                 Ok(Reply::Written(cx.context.revision))
             }
         }

@@ -5,14 +5,16 @@
 
 use super::notification::Notifications;
 use super::ownership::Ownership;
+use crate::position::Instance;
 use crate::version::{AtomicVersion, ClusterVersion};
 use parking_lot::RwLock;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
-/// The replicated settings.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The replicated settings. Their encoding has only the fields of their version.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The cluster version.
     pub version: ClusterVersion,
@@ -20,6 +22,45 @@ pub struct Settings {
     pub notifications: Notifications,
     /// The cluster's slots.
     pub ownership: Arc<Ownership>,
+    /// The restore points before this instance are erased. Since version 10.
+    pub points_erased: Instance,
+}
+
+impl Serialize for Settings {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Settings { version, notifications, ownership, points_erased } = self;
+        match version {
+            ClusterVersion::V9 => (version, notifications, ownership).serialize(serializer),
+            _ => (version, notifications, ownership, points_erased).serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Settings {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Settings, D::Error> {
+        deserializer.deserialize_tuple(4, SettingsVisitor)
+    }
+}
+
+struct SettingsVisitor;
+
+impl<'de> Visitor<'de> for SettingsVisitor {
+    type Value = Settings;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the settings of a cluster version")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Settings, A::Error> {
+        let missing = || A::Error::custom("a setting is missing");
+        let mut settings = Settings::at(fields.next_element()?.ok_or_else(missing)?);
+        settings.notifications = fields.next_element()?.ok_or_else(missing)?;
+        settings.ownership = fields.next_element()?.ok_or_else(missing)?;
+        if settings.version > ClusterVersion::V9 {
+            settings.points_erased = fields.next_element()?.ok_or_else(missing)?;
+        }
+        Ok(settings)
+    }
 }
 
 /// The settings that the evaluation of a command depends on.
@@ -34,7 +75,8 @@ pub struct EvaluationSettings {
 impl Settings {
     /// Returns the settings of a new cluster at this version.
     pub fn at(version: ClusterVersion) -> Settings {
-        Settings { version, notifications: Notifications::default(), ownership: Arc::default() }
+        let (notifications, ownership, points_erased) = Default::default();
+        Settings { version, notifications, ownership, points_erased }
     }
 
     /// Returns the ownership if the cluster is a shard.

@@ -2,7 +2,7 @@
 //! corrupt, so that the archive offers only what it can restore. No peer repairs them: each replica has its own
 //! history.
 
-use super::{Archive, Base};
+use super::{Archive, Base, retire};
 use crate::directory::manifest::Manifest;
 use crate::error::Fault;
 use crate::key::SegmentId;
@@ -34,8 +34,9 @@ impl Archive {
         }
     }
 
-    /// Verifies one segment's share of the archive: its file in each base, and some of the spans.
+    /// Verifies one segment's share of the archive: its file in each restore point and base, and some of the spans.
     pub fn scrub(&self, id: SegmentId) {
+        self.points.scrub(id);
         self.ensure_read();
         let (timeline, segments) = (self.timeline(), self.store.segments().len() as u64);
         let bases = timeline.bases.iter().map(|base| (&base.folder, self.verify_segment(base, id)));
@@ -93,7 +94,7 @@ impl Archive {
         let disk = self.data.disk();
         match disk.metadata(part) {
             Err(_) => Ok(()),
-            Ok(metadata) if metadata.is_folder => self.retire(part),
+            Ok(metadata) if metadata.is_folder => retire(disk, part),
             Ok(_) => {
                 let mut renamed = part.as_os_str().to_owned();
                 renamed.push(SET_ASIDE);

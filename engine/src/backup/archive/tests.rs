@@ -101,7 +101,7 @@ impl Replica {
         let (repository, mut source) =
             (Repository::open(to, Path::new("/backups"))?, self.engine.backups().outgoing_backup()?);
         let added = repository.add(&source.manifest().clone(), &mut source, &|_, _| ())?;
-        repository.prune(NonZeroUsize::MIN, &[])?;
+        repository.prune(NonZeroUsize::MIN, &[], &[])?;
         Ok(added)
     }
 

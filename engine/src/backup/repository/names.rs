@@ -58,7 +58,8 @@ pub(super) fn is_pruned(name: &str) -> bool {
     name.split_once('.').is_some_and(|(backup, extension)| extension == PRUNED && BackupName::parse(backup).is_some())
 }
 
-pub(super) fn is_repository(disk: &dyn Disk, folder: &Path) -> bool {
+/// Returns whether `folder` holds backups.
+pub fn is_repository(disk: &dyn Disk, folder: &Path) -> bool {
     disk.metadata(&folder.join(MARKER)).is_ok()
 }
 

@@ -115,7 +115,7 @@ fn any_interruption_keeps_a_usable_backup_and_resumes() {
             add(&environment, &first).unwrap();
             let run = || {
                 add(&environment, second)?;
-                Repository::open(&environment, root())?.prune(NonZeroUsize::MIN, &[])
+                Repository::open(&environment, root())?.prune(NonZeroUsize::MIN, &[], &[])
             };
             disk.set_faults(faults(count));
             let is_done = run().is_ok();
@@ -218,7 +218,7 @@ fn on_demand_restore_keeps_its_backup_until_copied() {
     Engine::restore(&environment, &first.folder, target, on_demand).unwrap();
     disk.power_cut();
     add(&environment, &replica.write(0..40, 2, 100)).unwrap();
-    let prune = || Repository::open(&environment, root()).unwrap().prune(NonZeroUsize::MIN, &[]).unwrap();
+    let prune = || Repository::open(&environment, root()).unwrap().prune(NonZeroUsize::MIN, &[], &[]).unwrap();
     assert!(matches!(&prune().spared[..], [(_, why)] if why.contains("on-demand restore")));
     let (restored, _) = Engine::open(environment.clone(), target, EngineOptions { segments: 2, ..options() }).unwrap();
     while restored.maintenance().maintain(&|_| ()).unwrap() {}

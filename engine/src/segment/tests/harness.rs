@@ -53,6 +53,7 @@ pub(super) fn place(environment: &crate::env::Environment, root: &Path) -> Place
         environment: environment.clone(),
         folder: folder("segments"),
         images: folder("images"),
+        listed_images: None,
         backup_backed: Arc::default(),
         checkpoint: Arc::default(),
         image_repairs: Arc::default(),

@@ -4,6 +4,7 @@ use super::Action;
 use crate::command::evaluation::Context;
 use crate::command::ownership::{OwnershipChange, Step};
 use crate::command::reply::CommandError;
+use crate::command::restore_point::PointNote;
 use crate::command::settings::Settings;
 use crate::key::Space;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ impl Settings {
             Action::Finalize(_) if self.ownership.current_move().is_some() => return Err(CommandError::SlotsAreMoving),
             Action::Finalize(version) => next.version = *version,
             Action::SetNotifications(notifications) => next.notifications = *notifications,
+            Action::Note(note) if **note == PointNote::Erase => next.points_erased = context.revision.instance(),
             Action::ChangeOwnership(change) => {
                 let OwnershipChange { step, .. } = &**change;
                 if let (Step::Export(_), false) = (step, self.ownership.is_shard())
@@ -48,6 +50,6 @@ impl Action {
     /// Returns whether the action is on the [`Settings`] instead of records.
     #[inline]
     pub fn is_on_settings(&self) -> bool {
-        matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_))
+        matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) | Action::Note(_))
     }
 }

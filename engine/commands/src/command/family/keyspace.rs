@@ -11,7 +11,7 @@ use crate::command::notification::EventClass;
 use crate::command::range::Order;
 use crate::command::reply::{CommandError, Reply};
 use crate::key::{Key, Space, ValueType, record_len};
-use crate::version::Since::Always;
+use crate::version::Since::{Always, V10};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -113,6 +113,8 @@ pub enum Property {
     Frequency,
     /// The bytes of its record, and of the entries in its nodes. A chunked string counts as a plain one.
     Size,
+    /// The revision of its last write.
+    Revision,
 }
 
 impl KeyspaceCommand {
@@ -144,6 +146,9 @@ impl KeyspaceCommand {
             }
             Self::Move { key, database } => {
                 (Always, transfer(key, key, Some(*database)), Usage::Take, CostModel::edits(0, 0), false)
+            }
+            Self::Inspect { key, property: Property::Revision } => {
+                (V10, Keys::one(key), Usage::Inspect, CostModel::SMALL, false)
             }
             Self::Inspect { key, .. } => (Always, Keys::one(key), Usage::Inspect, CostModel::SMALL, false),
             Self::Reap { parts } => (Always, Keys::Orphans(parts), Usage::Delete, CostModel::SMALL, false),
@@ -338,6 +343,7 @@ fn inspect(cx: &mut Evaluation<'_>, key: &Bytes, property: Property) -> Evaluate
         (Property::Type, _) => Reply::Status(stored.map_or("none", |stored| stored.value_type.name())),
         (_, None) => Reply::Null,
         (Property::Encoding, Some(stored)) => Reply::Bytes(encoding(cx, key, stored)?.into()),
+        (Property::Revision, Some(stored)) => Reply::count(cx.visible_revision(key, stored).get()),
         (Property::References, _) => Reply::Integer(1),
         (Property::IdleTime, _) => Reply::Integer(0),
         (Property::Frequency, _) => return Err(CommandError::Other(NO_FREQUENCY.into()).into()),

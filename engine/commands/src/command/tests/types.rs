@@ -36,9 +36,11 @@ fn only_commands_that_need_another_type_fail() {
             Action::Delivery(command) => command.is_take(),
             Action::Apply(_) => continue,
             Action::Dump(_) => false,
-            Action::Publish(_) | Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) => {
-                false
-            }
+            Action::Publish(_)
+            | Action::Note(_)
+            | Action::Finalize(_)
+            | Action::SetNotifications(_)
+            | Action::ChangeOwnership(_) => false,
             Action::Migrate(_) => false,
             Action::Keyspace(KeyspaceCommand::DeleteIf { condition, .. }) => compares_value(condition),
             Action::Keyspace(_) | Action::Database(_) | Action::Transaction(_) | Action::Hash(_) | Action::Row(_) => {

@@ -113,6 +113,7 @@ impl Execution<'_> {
             Property::Encoding | Property::Size if record.value_type != ValueType::String => Reply::Status(UNSPECIFIED),
             Property::Encoding if integer(&self.value(key)?).is_some() => Reply::Bytes("int".into()),
             Property::Encoding => Reply::Bytes(if record.value.len() < 45 { "embstr" } else { "raw" }.into()),
+            Property::Revision => Reply::count(record.revision.get()),
             Property::References => Reply::Integer(1),
             Property::IdleTime => Reply::Integer(0),
             Property::Frequency => {

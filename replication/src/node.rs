@@ -89,11 +89,13 @@ use crate::types::address::Advertised;
 use crate::types::alarm::AlarmSet;
 use crate::types::wire::WireVersion;
 use bytes::Bytes;
+use skink_engine::command::restore_point::PointNote;
 use skink_engine::command::{Action, Command, EventClass, Plan, WriteKind};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, Opened, Published};
 use skink_engine::error::Fault;
 use skink_engine::key::SegmentId;
 use skink_engine::position::Instance;
+use skink_engine::version::Since;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -784,9 +786,32 @@ impl Node {
 
     /// Requests a checkpoint on all replicas. `reply` is called once the local one is durable, or on failure.
     pub fn checkpoint(&mut self, reply: CheckpointReply) {
+        self.request_checkpoint(false, reply);
+    }
+
+    /// Like [`Node::checkpoint`], but the replicas keep the checkpoint as a restore point.
+    pub fn take_point(&mut self, reply: CheckpointReply) {
+        match self.core.cx.engine.version().allow(Since::V10) {
+            Ok(()) => self.request_checkpoint(true, reply),
+            Err(error) => reply(Err(Refusal::Rejected(error.to_string()))),
+        }
+    }
+
+    fn request_checkpoint(&mut self, is_point: bool, reply: CheckpointReply) {
         let gate = self.gate();
         let Core { cx, ordering, execution, .. } = &mut self.core;
-        self.checkpoints.request(cx, ordering, execution, gate, reply);
+        self.checkpoints.request(cx, ordering, execution, gate, is_point, reply);
+    }
+
+    /// Sends a note about the restore points through the log.
+    pub fn note_point(&mut self, note: PointNote, reply: BatchReply) {
+        let Core { cx, ordering, .. } = &mut self.core;
+        let batch = ordering.own_batch(vec![cx.engine.store().plan(note.into())]);
+        let has_space = cx.engine.disk_space().check_disk_space(WriteKind::LogOnly);
+        match upgrade::check_batch(cx, &batch).and(has_space.map_err(|fault| Refusal::DiskFull(fault.to_string()))) {
+            Ok(()) => self.admit(OWN_PROXY, batch, reply),
+            Err(refusal) => cx.emit(Output::Answer(reply, Err(refusal.into()))),
+        }
     }
 
     /// Requests a checkpoint to release segment files that compaction has replaced. Call every tick until it is taken.

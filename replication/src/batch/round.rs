@@ -81,6 +81,8 @@ pub enum Ending {
     Discard(Bytes),
     /// Its writes are discarded, and it has no reply.
     Refuse(Refusal),
+    /// Its writes are discarded, and it runs again in a later round.
+    Postpone,
 }
 
 /// A call that has run. Its reply is valid only once the round is confirmed (L3).
@@ -377,6 +379,7 @@ impl Round {
                 Err(Denial::Refused(refusal)) => Some((Err(refusal), None)),
                 Err(Denial::Wait | Denial::Evaluate) => None,
             },
+            Ending::Postpone => None,
             Ending::Discard(reply) => Some((Ok(reply), None)),
             Ending::Refuse(refusal) => Some((Err(refusal), None)),
         };

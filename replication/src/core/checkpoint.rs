@@ -29,7 +29,7 @@ use crate::core::ordering::proposals::{OWN_PROXY, ProposalGate};
 use crate::core::peers::message::StateDigest;
 use crate::paxos::Event;
 use crate::types::deduplication::IdWindow;
-use crate::types::header::{BatchId, Content};
+use crate::types::header::{BatchId, Content, Header};
 use bytes::Bytes;
 use digests::StateDigests;
 use early::LastCut;
@@ -83,10 +83,12 @@ impl IntervalStart {
 
 /// The state of checkpointing.
 pub(crate) struct Checkpoints {
-    /// This replica's markers in flight, with the callers that wait for them.
-    markers: BTreeMap<BatchId, Vec<CheckpointReply>>,
+    /// This replica's markers in flight: whether each is for a restore point, and the callers that wait for it.
+    markers: BTreeMap<BatchId, (bool, Vec<CheckpointReply>)>,
     /// Callers that wait for the next marker.
     wanted: Vec<CheckpointReply>,
+    /// Whether any of those wants a restore point.
+    wants_point: bool,
     /// Ticks for which callers have waited while no quorum was reachable or execution was blocked.
     unreached: u64,
     /// Cuts that are being made durable.
@@ -126,6 +128,7 @@ impl Checkpoints {
         Checkpoints {
             markers: BTreeMap::new(),
             wanted: Vec::new(),
+            wants_point: false,
             unreached: 0,
             in_flight: 0,
             cut_frame_bytes: 0,
@@ -169,28 +172,37 @@ impl Checkpoints {
 
     /// Fails all waiting callers with `why`.
     fn fail_waiters(&mut self, why: &str) {
-        for reply in self.markers.values_mut().chain([&mut self.wanted]).flat_map(std::mem::take) {
+        self.wants_point = false;
+        let waiting = self.markers.values_mut().map(|(_, replies)| replies).chain([&mut self.wanted]);
+        for reply in waiting.flat_map(std::mem::take) {
             reply(Err(Refusal::Unavailable(why.into())));
         }
     }
 
     // ---- markers ----
 
-    /// Requests a checkpoint on all replicas. `reply` is called once the local one is durable, or on failure.
+    /// Requests a checkpoint on all replicas, which may be a restore point. `reply` is called once the local one is
+    /// durable, or on failure.
     pub(crate) fn request(
         &mut self,
         cx: &mut Context,
         ordering: &mut Ordering,
         execution: &Execution,
         gate: ProposalGate,
+        is_point: bool,
         reply: CheckpointReply,
     ) {
         match ordering.refusal(&cx.peers) {
             Some(refusal) => reply(Err(refusal)),
-            None => self.wanted.push(reply),
+            None => self.wait_for_next(is_point, vec![reply]),
         }
         cx.wake();
         self.propose_marker(cx, ordering, execution, gate);
+    }
+
+    fn wait_for_next(&mut self, is_point: bool, replies: Vec<CheckpointReply>) {
+        self.wants_point |= is_point && !replies.is_empty();
+        self.wanted.extend(replies);
     }
 
     /// Starts a checkpoint if one is due. At the end of an interval, the leader proposes a marker, and a follower cuts
@@ -286,24 +298,26 @@ impl Checkpoints {
         if !is_due || ordering.refusal(&cx.peers).is_some() || !execution.is_in_order() {
             return;
         }
-        let content = Content::CheckpointMarker;
+        let content = if self.wants_point { Content::PointMarker } else { Content::CheckpointMarker };
         let batch = LocalBatch { proxy: 0, commands: Vec::new(), content, payload: Bytes::new() };
         if let Some(id) = ordering.submit(cx, gate, OWN_PROXY, batch, None) {
-            self.markers.insert(id, std::mem::take(&mut self.wanted));
+            self.markers.insert(id, (std::mem::take(&mut self.wants_point), std::mem::take(&mut self.wanted)));
         }
     }
 
     /// Handles an executed checkpoint marker by taking the cut.
-    pub(crate) fn marker_passed(&mut self, core: &mut Core, instance: Instance, marker: &BatchId) {
-        let replies = self.markers.remove(marker).unwrap_or_default();
+    pub(crate) fn marker_passed(&mut self, core: &mut Core, instance: Instance, marker: &Header) {
+        let (_, replies) = self.markers.remove(&marker.id).unwrap_or_default();
+        let is_point = marker.content == Content::PointMarker;
         if !core.execution.is_in_order() {
             // R3: with commands executed out of order, the state is not that of this instance. Wait for the next
             // marker.
             tracing::info!(%instance, "checkpoint skipped: this replica is catching up");
-            self.wanted.extend(replies);
+            self.wait_for_next(is_point, replies);
         } else if instance >= core.configuration().start() {
-            let turn = turn_after(core, marker);
-            self.cut(core, replies, turn);
+            // An admin may want to read a point at any replica at once.
+            let turn = if is_point { 0 } else { turn_after(core, &marker.id) };
+            self.cut(core, replies, turn, is_point);
         } else {
             // Startup is replaying the rest of an old configuration. The next cut is at its stop sign.
             let refusal = Refusal::Unavailable("the membership has changed: try again".into());
@@ -313,16 +327,19 @@ impl Checkpoints {
 
     /// Moves the callers of markers that a received state has skipped to the next marker.
     pub(crate) fn requeue_skipped(&mut self, executed: &IdWindow) {
-        let skipped = self.markers.extract_if(.., |marker, _| executed.is_over(marker));
-        self.wanted.extend(skipped.flat_map(|(_, waiting)| waiting));
+        for (_, (is_point, replies)) in
+            Vec::from_iter(self.markers.extract_if(.., |marker, _| executed.is_over(marker)))
+        {
+            self.wait_for_next(is_point, replies);
+        }
     }
 
     // ---- cuts ----
 
     /// Takes the cut that all replicas take at the instance just executed. `turn` replicas write it before this one.
-    pub(crate) fn cut(&mut self, core: &mut Core, replies: Vec<CheckpointReply>, turn: u32) {
-        let Some(mut cut) = self.cut_here(core) else { return self.wanted.extend(replies) };
-        cut.is_shared = !core.paxos().is_standalone();
+    pub(crate) fn cut(&mut self, core: &mut Core, replies: Vec<CheckpointReply>, turn: u32, is_point: bool) {
+        let Some(mut cut) = self.cut_here(core) else { return self.wait_for_next(is_point, replies) };
+        (cut.is_shared, cut.is_point) = (!core.paxos().is_standalone(), is_point);
         self.last_of_all = cut.instance;
         self.digests.broadcast(&mut core.cx, digest_of(&cut));
         core.cx.emit(Output::Checkpoint { cut: Box::new(cut), replies, turn });
@@ -350,7 +367,7 @@ impl Checkpoints {
         if !core.ordering.leads() || core.cx.engine.disk_space().is_short() {
             self.cut_between_markers(core);
         } else if !self.is_wanted() {
-            self.request(&mut core.cx, &mut core.ordering, &core.execution, gate, Box::new(|_| ()));
+            self.request(&mut core.cx, &mut core.ordering, &core.execution, gate, false, Box::new(|_| ()));
         }
     }
 

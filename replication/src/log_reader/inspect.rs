@@ -169,7 +169,7 @@ fn old_batch(instance: Instance, header: Option<&Header>) -> OldBatch {
         Some(Content::Commands { digests: Digests::Everything, payload_len, .. }) => {
             (Touched::Everything, *payload_len)
         }
-        Some(Content::CheckpointMarker | Content::AbortedRound) | None => (Touched::Nothing, 0),
+        Some(Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound) | None => (Touched::Nothing, 0),
     };
     let header_len = header.and_then(|header| postcard::to_vec(header).ok()).map_or(0, |bytes| bytes.len() as u32);
     OldBatch { instance, touched, payload_len, header_len }

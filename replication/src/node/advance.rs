@@ -27,8 +27,8 @@ impl Node {
         loop {
             let Core { cx, ordering, execution, .. } = &mut self.core;
             match execution.run(&mut slice, cx, ordering, self.recovery.speedy.dependency_log())? {
-                Some(Boundary::CheckpointMarker(instance, id)) => {
-                    self.checkpoints.marker_passed(&mut self.core, instance, &id)
+                Some(Boundary::CheckpointMarker(instance, marker)) => {
+                    self.checkpoints.marker_passed(&mut self.core, instance, &marker)
                 }
                 Some(Boundary::Barrier(barrier)) => self.core.barrier_passed(barrier)?,
                 Some(Boundary::StopSign(instance, stop_sign)) => self.stop_sign_passed(instance, &stop_sign)?,
@@ -51,7 +51,7 @@ impl Node {
         }
         // At startup the WAL may span several configurations. Only the last one can have a checkpoint.
         if self.configuration().start() == at {
-            self.checkpoints.cut(&mut self.core, Vec::new(), 0);
+            self.checkpoints.cut(&mut self.core, Vec::new(), 0, false);
         }
         Ok(())
     }

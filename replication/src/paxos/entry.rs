@@ -49,7 +49,7 @@ impl Entry {
                 let BatchId { proxy, incarnation, sequence } = header.id;
                 let payload_crc = match header.content {
                     Content::Commands { payload_crc, .. } => payload_crc,
-                    Content::CheckpointMarker | Content::AbortedRound => 0,
+                    Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound => 0,
                 };
                 [u64::from(proxy) << 32 | u64::from(payload_crc), incarnation, sequence, header.time_ms]
             }

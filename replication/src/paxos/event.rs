@@ -14,7 +14,7 @@ use super::message::{Envelope, Heartbeat, Request};
 use super::read_index::ReadId;
 use super::recovery::CheckpointMetadata;
 use super::sessions::SessionNumber;
-use crate::types::header::{BatchId, Content, Header};
+use crate::types::header::{BatchId, Header};
 use skink_engine::position::{Instance, LogPosition};
 use std::fmt;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ impl Delivered {
 
     /// Returns whether the entry is a checkpoint marker.
     pub fn is_marker(&self) -> bool {
-        matches!(&self.content, DeliveredContent::Header { header, .. } if header.content == Content::CheckpointMarker)
+        matches!(&self.content, DeliveredContent::Header { header, .. } if header.content.is_marker())
     }
 
     /// Returns the id of the entry's payload if it is missing locally.

@@ -44,6 +44,8 @@ const CHECKPOINT_RATE: f64 = 5e8;
 /// new bytes. A hot key causes several of those per second.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MINOR_BYTES: u64 = 16 << 20;
+/// A restore point is left out if this many jobs wait behind it.
+const MAX_JOBS_BEHIND_POINT: usize = 8;
 /// Maximum bytes of records that a segment installation has to index after a graceful shutdown.
 const LAST_IMAGE_TAIL: u64 = 256 << 10;
 
@@ -208,6 +210,7 @@ impl Worker {
         if engine.store().backup_backed_count() == 0 {
             self.delay_bulk_installation();
         }
+        engine.archive().points().catch_up();
         self.has_more_work = !self.install_waiting();
         loop {
             sweeper.check()?;
@@ -241,7 +244,11 @@ impl Worker {
                     self.await_turn(turn)?;
                     // Markers arrive at the pace of the leader's disk, and each queued cut pins its segment files and
                     // its WAL.
-                    if self.common.state.lock().leave_to_later(cut.instance, &mut replies) {
+                    let mut state = self.common.state.lock();
+                    let may_skip = !cut.is_point || state.jobs.len() >= MAX_JOBS_BEHIND_POINT;
+                    let is_skipped = may_skip && state.leave_to_later(cut.instance, &mut replies);
+                    drop(state);
+                    if is_skipped {
                         self.abandon(&cut);
                     } else {
                         let is_requested = !replies.is_empty();

@@ -401,6 +401,8 @@ impl Runner {
                 self.shared.alarms.update(Alarm::Corruption, self.node.corruption());
             }
             Job::Checkpoint(reply) => self.node.checkpoint(reply),
+            Job::TakePoint(reply) => self.node.take_point(reply),
+            Job::NotePoint(note, reply) => self.node.note_point(*note, reply),
             Job::CheckpointDone(info) => self.node.checkpoint_done(info.as_ref()),
             Job::IncomingChecked(checked) => self.node.incoming_checked(checked)?,
             Job::ChangeMembers(change, reply) => self.change_members(change, reply),

@@ -9,6 +9,7 @@ use crate::transport::Waker;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use skink_engine::command::Command;
+use skink_engine::command::restore_point::PointNote;
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, PinnedCut, Pinning};
 use skink_engine::error::Fault;
 use std::sync::OnceLock;
@@ -111,6 +112,8 @@ pub(super) enum Job {
     Calls(Owner, Vec<Bytes>, Option<Caller>, SubmissionReply),
     Pin(Pinning, Box<dyn FnOnce(PinnedCut) + Send>),
     Checkpoint(CheckpointReply),
+    TakePoint(CheckpointReply),
+    NotePoint(Box<PointNote>, BatchReply),
     /// The checkpoint in progress has completed (`Some`), or has failed or been abandoned (`None`).
     CheckpointDone(Option<CheckpointInfo>),
     /// A linearizable read barrier for a batch of reads.
@@ -135,9 +138,13 @@ impl Job {
     /// Fails a job that the replica will not run. The job has had no effect and never will.
     pub(super) fn refuse(self) {
         match self {
-            Job::Batch(_, reply) | Job::FinalizeUpgrade(reply) => reply(Err(Refusal::ShuttingDown.into())),
+            Job::Batch(_, reply) | Job::NotePoint(_, reply) | Job::FinalizeUpgrade(reply) => {
+                reply(Err(Refusal::ShuttingDown.into()))
+            }
             Job::Calls(_, calls, _, reply) => reply(vec![Err(Refusal::ShuttingDown.into()); calls.len()]),
-            Job::Checkpoint(reply) => reply(Err(Refusal::Unavailable("the server is shutting down".into()))),
+            Job::Checkpoint(reply) | Job::TakePoint(reply) => {
+                reply(Err(Refusal::Unavailable("the server is shutting down".into())))
+            }
             Job::Current(batch) => (batch.callback)(ReadyReads::Rest, Err(Refusal::ShuttingDown)),
             Job::ChangeMembers(_, reply) => reply(Err(Refusal::ShuttingDown.into())),
             Job::Pin(..)

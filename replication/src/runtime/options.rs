@@ -24,6 +24,8 @@ pub struct ReplicaOptions {
     pub checkpoint_interval: Duration,
     /// How far back a point-in-time restore must reach; `None` to archive nothing.
     pub retention: Option<Duration>,
+    /// Whether to keep restore points. Otherwise the existing ones are removed.
+    pub has_restore_points: bool,
     /// The parallelizer, which finds commands that do not conflict.
     pub parallelizer: Kind,
     /// The number of executing threads, including the replica thread. With 0 or 1, the replica thread executes
@@ -72,6 +74,7 @@ impl Default for ReplicaOptions {
             checkpoint_log_bytes: DEFAULT_CHECKPOINT_LOG_BYTES,
             checkpoint_interval: Duration::from_secs(300),
             retention: None,
+            has_restore_points: true,
             parallelizer: Kind::Table,
             workers: 0,
             recovery: RecoveryMode::default(),

@@ -7,6 +7,7 @@ use crate::constants::sizes::MAX_BODY_LEN;
 use crate::node::{ChangeReply, ReadBatch};
 use crate::paxos::MembershipChange;
 use bytes::Bytes;
+use skink_engine::command::restore_point::PointNote;
 use skink_engine::engine::{PinnedCut, Pinning};
 use skink_engine::position::Instance;
 use std::sync::atomic::Ordering;
@@ -79,6 +80,16 @@ impl Replica {
     /// Requests a checkpoint; `reply` is called when it is durable.
     pub fn checkpoint(&self, reply: CheckpointReply) {
         self.shared.jobs.push(Job::Checkpoint(reply));
+    }
+
+    /// Requests a restore point on all replicas; `reply` is called when this one's checkpoint is durable.
+    pub fn take_point(&self, reply: CheckpointReply) {
+        self.shared.jobs.push(Job::TakePoint(reply));
+    }
+
+    /// Sends a note about the restore points through the log. `reply` is called as for a batch.
+    pub fn note_point(&self, note: PointNote, reply: BatchReply) {
+        self.shared.jobs.push(Job::NotePoint(Box::new(note), reply));
     }
 
     /// Changes the membership. `reply` is called once the change is in force on this replica, or with the reason that

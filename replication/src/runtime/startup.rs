@@ -122,6 +122,10 @@ impl Replica {
         let (engine, opened) = Engine::open_at_tail(environment.clone(), root, engine, tail)?;
         engine.record_read_errors()?;
         engine.archive().set_retention(options.retention);
+        match options.has_restore_points {
+            true => engine.archive().points().turn_on(),
+            false => engine.archive().points().remove_all()?,
+        }
         let engine = Arc::new(engine);
         let (open_ms, checkpoint, frames) =
             (started.elapsed().as_millis() as u64, opened.manifest.instance, opened.log.frames.len());

@@ -119,9 +119,16 @@ pub enum Content {
     CheckpointMarker,
     /// Stands for the batch of a script round whose guard has failed. It has no payload and no effect.
     AbortedRound,
+    /// Every replica takes a checkpoint here, and keeps it as a restore point. Since version 10.
+    PointMarker,
 }
 
 impl Content {
+    /// Returns whether every replica takes a checkpoint here.
+    pub fn is_marker(&self) -> bool {
+        matches!(self, Content::CheckpointMarker | Content::PointMarker)
+    }
+
     /// Replaces the default bound on the bytes that the commands write by that of their admission.
     pub fn set_max_written(&mut self, bytes: u64) {
         if let Content::Commands { max_written, .. } = self {
@@ -176,7 +183,7 @@ impl Header {
         match &self.content {
             Content::Commands { digests: Digests::Keys(keys), .. } => keys.is_written(digest),
             Content::Commands { digests: Digests::Everything, .. } => true,
-            Content::CheckpointMarker | Content::AbortedRound => false,
+            Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound => false,
         }
     }
 
@@ -184,7 +191,7 @@ impl Header {
     pub(crate) fn work(&self) -> u64 {
         match self.content {
             Content::Commands { work, .. } => BATCH_WORK + u64::from(work),
-            Content::CheckpointMarker | Content::AbortedRound => BATCH_WORK,
+            Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound => BATCH_WORK,
         }
     }
 
@@ -203,7 +210,7 @@ impl Header {
     pub(crate) fn max_written(&self) -> u64 {
         match self.content {
             Content::Commands { max_written, .. } => max_written,
-            Content::CheckpointMarker | Content::AbortedRound => 0,
+            Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound => 0,
         }
     }
 
@@ -211,7 +218,7 @@ impl Header {
     pub fn payload_len(&self) -> u64 {
         match self.content {
             Content::Commands { payload_len, .. } => u64::from(payload_len),
-            Content::CheckpointMarker | Content::AbortedRound => 0,
+            Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound => 0,
         }
     }
 
@@ -219,7 +226,7 @@ impl Header {
     pub fn key_count(&self) -> usize {
         match &self.content {
             Content::Commands { digests: Digests::Keys(keys), .. } => keys.len(),
-            Content::Commands { .. } | Content::CheckpointMarker | Content::AbortedRound => 0,
+            Content::Commands { .. } | Content::CheckpointMarker | Content::PointMarker | Content::AbortedRound => 0,
         }
     }
 }

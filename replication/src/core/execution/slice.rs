@@ -25,12 +25,13 @@ use crate::parallelizer::work::Work;
 use crate::parallelizer::work::execute_in_order;
 use crate::paxos::{Barrier, Delivered, DeliveredContent, StopSign};
 use crate::types::deduplication::Verdict;
-use crate::types::header::{BatchId, Content, Header};
+use crate::types::header::{Content, Header};
 use skink_engine::command::{self, Reply};
 use skink_engine::engine::{Drafted, Engine};
 use skink_engine::error::Fault;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::BodyReader;
+use std::sync::Arc;
 
 /// Maximum batches advanced over in one time slice. Those already executed out of order cost almost nothing.
 const MAX_PASSED: usize = 4096;
@@ -47,7 +48,7 @@ const PREFETCH_DISTANCE: u64 = 1024;
 
 /// A log entry that in-order execution has just passed, and that concerns more than the state.
 pub(crate) enum Boundary {
-    CheckpointMarker(Instance, BatchId),
+    CheckpointMarker(Instance, Arc<Header>),
     /// A replica that lost its disk rejoins the cluster here.
     Barrier(Barrier),
     /// The last entry of a configuration.
@@ -165,10 +166,10 @@ impl Execution {
                     if self.progress.ids.verdict(&header.id) == Verdict::Skip {
                         self.progress.deliver(instance, &header);
                         ordering.payloads.forget(&header.id);
-                    } else if header.content == Content::CheckpointMarker {
+                    } else if header.content.is_marker() {
                         self.progress.deliver(instance, &header);
                         drop(ordering.batches.take(&header.id));
-                        boundary = Some(Boundary::CheckpointMarker(instance, header.id));
+                        boundary = Some(Boundary::CheckpointMarker(instance, Arc::clone(&header)));
                     } else if header.content == Content::AbortedRound {
                         self.progress.deliver(instance, &header);
                         ordering.payloads.forget(&header.id);

@@ -56,7 +56,7 @@ impl Node {
     }
 
     pub(super) fn cut_as_at_marker(&mut self) {
-        self.checkpoints.cut(&mut self.core, Vec::new(), 0);
+        self.checkpoints.cut(&mut self.core, Vec::new(), 0, false);
     }
 
     pub(super) fn checkpoint_soon(&mut self) {

@@ -135,6 +135,8 @@ pub struct ServerConfig {
     pub config_file: Option<PathBuf>,
     /// The folder below which `BACKUP TO` writes; see [`ServerConfig::effective_backup_dir`].
     pub backup_dir: Option<PathBuf>,
+    /// A backup that all connections read instead of the data. They then cannot write.
+    pub backup_to_read: Option<PathBuf>,
     /// The address to listen on for clients.
     pub listen: SocketAddr,
     /// The address at which clients reach this server, which sentinels name; by default derived from `listen`.
@@ -179,6 +181,7 @@ impl ServerConfig {
             data,
             config_file: None,
             backup_dir: None,
+            backup_to_read: None,
             listen,
             advertise: None,
             sentinel: None,

@@ -69,6 +69,7 @@ use crate::net::admission::ConnectionSlot;
 use crate::net::socket::Socket;
 use crate::redis::Request;
 use crate::resp::Frame;
+use pinned::state::Tense;
 use skink_replication::batch::{Refusal, WriteError};
 use std::io;
 use std::rc::Rc;
@@ -141,7 +142,7 @@ impl Connection {
             pipeline: Pipeline::new(Rc::clone(&context), Arc::clone(&client)),
             deadlock: DeadlockWatch::default(),
             auth,
-            session: Session::new(client.id()),
+            session: Session::new(client.id(), Tense::initial(context.server.backup.as_ref())),
             transaction: Transaction::default(),
             uncommitted: None,
             has_input_ended: false,

@@ -25,10 +25,12 @@ use crate::net::admission::Admission;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{NotAfter, Tls};
 use crate::proxy::errors::command_error_text;
+use crate::proxy::mass_changes::MassChanges;
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
 use crate::util::log_limiter::LogLimiter;
 use parking_lot::Mutex;
+use skink_engine::backup::archive::Point;
 use skink_engine::command::CommandError;
 use skink_engine::key::slot::Slot;
 use skink_replication::runtime::Replica;
@@ -74,6 +76,10 @@ pub struct ServerContext {
     pub(crate) waiters: Arc<Mutex<Registry>>,
     /// The lists that are job queues, and the counts of returned jobs.
     pub(crate) redelivery: Redelivery,
+    /// The restore points before mass changes.
+    pub(crate) mass_changes: Arc<MassChanges>,
+    /// The backup that all connections read instead of the state.
+    pub(crate) backup: Option<Arc<Point>>,
     /// Statistics of client requests.
     pub counters: Counters,
     /// Their current rates, and the peak of memory.

@@ -5,6 +5,7 @@ mod console;
 pub(crate) mod http;
 pub(crate) mod info;
 mod metrics;
+pub(crate) mod points;
 mod process;
 pub(crate) mod queries;
 pub(crate) mod queues;

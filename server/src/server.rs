@@ -33,6 +33,7 @@ use crate::net::bootstrap_listener::BootstrapListener;
 use crate::net::peer_tls::PeerTlsFiles;
 use crate::net::tls::{CertificateError, Tls};
 use crate::observability::http::HttpServer;
+use crate::proxy::mass_changes::MassChanges;
 use crate::proxy::redelivery::Redelivery;
 use crate::proxy::throttle::Throttle;
 use crate::redis::CLIENT_IDS_PER_REPLICA;
@@ -289,7 +290,10 @@ pub fn start_reporting(
     history.record(Event::new(Kind::Server, format_args!("started: version {version}, process {process}")));
     let broker = Broker::attach(&replica, shards.is_some());
     let throttle = Throttle::new(config.replica.workers);
+    let open = |folder| replica.engine().archive().points().open_backup(folder);
     let context = Arc::new(ServerContext {
+        backup: config.backup_to_read.as_deref().map(open).transpose()?,
+        mass_changes: MassChanges::new(&replica),
         replica: Arc::clone(&replica),
         redelivery: Redelivery::new(Arc::clone(&replica), &config.redeliver),
         config,

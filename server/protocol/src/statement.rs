@@ -21,8 +21,9 @@
 //! BEGIN; ... ; COMMIT;                                      all or nothing; or ROLLBACK
 //! EXPLAIN <one of the above>;
 //! SHOW STATUS | REPLICAS | ALARMS | SEGMENTS | CHECKPOINTS | RECOVERY | CONFIG | QUEUES | HISTORY [LIMIT 10];
-//! SHOW RESTORABLE | SLOWLOG | SCRIPTS;
+//! SHOW RESTORABLE | RESTORE POINTS | SLOWLOG | SCRIPTS;
 //! CHECKPOINT [HOLD <seconds> | RELEASE];   BACKUP TO '<folder>';   COMPACT;
+//! CREATE RESTORE POINT '<name>';   ERASE RESTORE POINTS;
 //!
 //! <keys>:  KEY LIKE 'user:%'   KEY = 'a'   KEY < <= > >= 'a'   KEY BETWEEN 'a' AND 'b'   joined by AND
 //! <fields>:  name LIKE 'A%'   age = != <> < <= > >= 30   age BETWEEN 30 AND 39   age IS [NOT] NULL
@@ -120,6 +121,10 @@ pub enum Statement {
     Release,
     /// `COMPACT`.
     Compact,
+    /// `CREATE RESTORE POINT`, with a valid name.
+    CreatePoint(String),
+    /// `ERASE RESTORE POINTS`.
+    ErasePoints,
     /// `BACKUP TO`.
     Backup {
         /// The target folder; not empty and without NUL bytes.
@@ -167,6 +172,8 @@ pub enum ShowTopic {
     Checkpoints,
     /// The ranges that a point-in-time restore can reach.
     Restorable,
+    /// The restore points of all replicas.
+    RestorePoints,
     /// Recovery progress.
     Recovery,
     /// The effective configuration.
@@ -186,13 +193,14 @@ pub enum ShowTopic {
 
 impl ShowTopic {
     /// All topics.
-    pub const ALL: [ShowTopic; 12] = [
+    pub const ALL: [ShowTopic; 13] = [
         ShowTopic::Status,
         ShowTopic::Replicas,
         ShowTopic::Alarms,
         ShowTopic::Segments,
         ShowTopic::Checkpoints,
         ShowTopic::Restorable,
+        ShowTopic::RestorePoints,
         ShowTopic::Recovery,
         ShowTopic::Config,
         ShowTopic::SlowLog,
@@ -201,7 +209,7 @@ impl ShowTopic {
         ShowTopic::History { limit: u32::MAX },
     ];
 
-    /// Returns the topic's keyword.
+    /// Returns the topic's keywords.
     pub fn keyword(self) -> &'static str {
         match self {
             ShowTopic::Status => "STATUS",
@@ -210,6 +218,7 @@ impl ShowTopic {
             ShowTopic::Segments => "SEGMENTS",
             ShowTopic::Checkpoints => "CHECKPOINTS",
             ShowTopic::Restorable => "RESTORABLE",
+            ShowTopic::RestorePoints => "RESTORE POINTS",
             ShowTopic::Recovery => "RECOVERY",
             ShowTopic::Config => "CONFIG",
             ShowTopic::SlowLog => "SLOWLOG",

@@ -4,8 +4,8 @@
 //! reach a key that is not checked. For any other request, the flags in the command table state what it needs.
 
 use crate::redis::{
-    AdminRequest, CommandSpec, ConnectionRequest, Flags, KeySelection, LocalRequest, PubSubRequest, Request,
-    ScriptRequest, SnapshotRequest, SubscriptionKind, table,
+    AdminRequest, CommandSpec, ConnectionRequest, Flags, KeySelection, LocalRequest, PointRequest, PubSubRequest,
+    Request, ScriptRequest, SnapshotRequest, SubscriptionKind, table,
 };
 use crate::statement::{Search, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
@@ -118,6 +118,10 @@ impl<'a> Needs<'a> {
                 needs.and_channels(*kind, names)
             }
             ConnectionRequest::Snapshot(request) => needs.and_snapshot(request),
+            ConnectionRequest::Point(request) if let PointRequest::Record(_, changed) = &**request => {
+                needs.keys.extend(changed.keys.iter().map(|(_, key, _)| (Keys::One(key), Usage::Delete.into())));
+                needs
+            }
             // Only a user with all channels may subscribe to this pattern.
             ConnectionRequest::Admin(AdminRequest::FetchMessages(_)) => {
                 needs.channels.push((SubscriptionKind::Pattern, b"*"));
@@ -151,6 +155,10 @@ impl<'a> Needs<'a> {
             Statement::Show(ShowTopic::Queues) => {
                 Needs::commands(&["scan", "sscan", "llen", "lindex", "zrange", "hget"]).and_read_all_keys()
             }
+            // Any user who may read a key may read its past. What else the rows reveal is left out for those who may not.
+            Statement::Show(ShowTopic::RestorePoints) => Needs::default(),
+            Statement::CreatePoint(_) => Needs::commands(&["restorepoint|create"]),
+            Statement::ErasePoints => Needs::commands(&["restorepoint|erase"]),
             Statement::Checkpoint => Needs::commands(&["checkpoint"]),
             Statement::Hold(_) => Needs::commands(&["checkpoint|hold"]).and_read_all_keys(),
             Statement::Release => Needs::commands(&["checkpoint|release"]),

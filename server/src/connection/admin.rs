@@ -7,6 +7,7 @@ pub(super) mod acl;
 pub(super) mod audit;
 pub(super) mod backup;
 pub(super) mod export;
+pub(super) mod points;
 pub(super) mod settings;
 
 use super::pinned::transfer::record_gaps;

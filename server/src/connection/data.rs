@@ -2,7 +2,7 @@
 
 pub(super) mod blocking;
 mod flush;
-mod queues;
+pub(super) mod queues;
 pub(super) mod router;
 pub(super) mod scripts;
 pub(super) mod search;

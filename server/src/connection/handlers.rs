@@ -10,13 +10,14 @@
 //! The *pipeline* keeps the replies in the order of the requests, and the *router* chooses how a command executes.
 //! `Turn::Taken` tells the router that the request has already started. A `Shape` says how a reply is presented.
 
-use super::admin::{backup, export};
+use super::admin::{backup, export, points};
 use super::data::blocking::Blocking;
 use super::data::router::{self, Router, Turn};
 use super::data::statements::{self, PendingStatements};
 use super::data::{scripts, transaction};
 use super::hold::Held;
 use super::pinned::snapshot::{Selection, Snapshot};
+use super::pinned::state::Tense;
 use super::pipeline::input::OUT_OF_REQUEST_MEMORY;
 use super::pipeline::operation::{Next, OperationResult, Prepared};
 use super::session::local::{Changes, Local};
@@ -30,10 +31,11 @@ use crate::activity::pubsub::subscriptions;
 use crate::discovery::sentinel::clients::{Findings, Inquiry};
 use crate::gate::{self, Rejection};
 use crate::net::Port;
+use crate::observability::queues;
 use crate::proxy::errors::{StepError, refusal_text};
 use crate::redis::{
-    self, ClientFilter, ConnectionRequest, Hello, LocalRequest, PubSubRequest, Request, ServerQuery, Shape, Sources,
-    StatementReply, WaitsFor,
+    self, ClientFilter, ConnectionRequest, Hello, LocalRequest, PointRequest, PubSubRequest, Request, ServerQuery,
+    Shape, Sources, StatementReply, WaitsFor,
 };
 use crate::redis::{TrackingOptions, TrackingRequest};
 use crate::resp::{Frame, ProtocolVersion};
@@ -54,8 +56,11 @@ impl Connection {
         match request {
             R::Local(request) => self.handle_local(request),
             R::Admin(request) => admin::execute(request, &self.context, &self.client, self.socket.client, pipeline),
-            R::Export(request) => export::execute(request, &mut self.export, &self.context, pipeline),
+            R::Export(request) => {
+                export::execute(request, &self.session.tense, &mut self.export, &self.context, pipeline)
+            }
             R::Backup(request) => backup::execute(request, &mut self.backup, server, self.socket.client, pipeline),
+            R::Point(request) => self.handle_point(*request),
             R::Hello(hello) => self.hello(&hello),
             R::Tracking(request) => self.change_tracking(request),
             R::Reset => self.reset(),
@@ -105,6 +110,21 @@ impl Connection {
         }
     }
 
+    fn handle_point(&mut self, request: PointRequest) {
+        let (server, pipeline, tense) = (&self.context.server, &mut self.pipeline, &self.session.tense);
+        match request {
+            PointRequest::Create(name) => points::create(server, &self.auth, name, pipeline),
+            PointRequest::Erase => points::erase(server, pipeline),
+            PointRequest::Read(wanted) => pipeline.start(points::read(server, &wanted)),
+            PointRequest::Begin(..) if tense.is_past() => pipeline.reject(&Rejection::ReadsPast),
+            PointRequest::Begin(cause, after) => points::begin(server, &self.auth, cause, after, pipeline),
+            PointRequest::Record(point, keys) => points::record(server, &self.auth, point, keys, pipeline),
+            PointRequest::Changes => pipeline.start(points::notes(server, tense, None)),
+            PointRequest::Keys(change, part) => pipeline.start(points::notes(server, tense, Some((change, part)))),
+            PointRequest::Queues => self.router().list_queues(queues::groups),
+        }
+    }
+
     #[inline]
     pub(super) fn router(&mut self) -> Router<'_> {
         let wants_stale = self.session.stale_reads();
@@ -116,6 +136,7 @@ impl Connection {
             watches: &self.watches,
             auth: &self.auth,
             client: &self.client,
+            tense: &self.session.tense,
             wants_stale,
         }
     }
@@ -366,7 +387,7 @@ impl Connection {
     /// Handles `RESET`: restores the state of a new connection, keeping the client ID.
     fn reset(&mut self) {
         self.auth.reset(&mut self.input);
-        self.session = Session::new(self.session.id());
+        self.session = Session::new(self.session.id(), Tense::initial(self.context.server.backup.as_ref()));
         self.client.set_name(b"");
         self.transaction.discard(&mut self.watches);
         self.export.close();
@@ -463,7 +484,7 @@ impl Connection {
                     .error("ERR a cursor reads exactly one READ WHERE in key order, on a connection without a WATCH");
             }
         };
-        export::begin(&mut self.export, &self.context, &mut self.pipeline, selection);
+        export::begin(&self.session.tense, &mut self.export, &self.context, &mut self.pipeline, selection);
     }
 
     fn read_snapshot(&mut self, request: redis::SnapshotRequest) {
@@ -471,7 +492,7 @@ impl Connection {
         if !self.watches.is_empty() {
             return self.pipeline.error("ERR a snapshot cannot be read during a WATCH; send UNWATCH first");
         }
-        let view = (database, self.session.stale_reads());
+        let view = (database, self.session.stale_reads(), &self.session.tense);
         export::execute_on_snapshot(request, view, &mut self.export, &self.context, &mut self.pipeline);
     }
 
@@ -495,6 +516,10 @@ impl Connection {
                 pipeline.output_mut().write_logged(replica, result.map_err(WriteError::from), &shape, Access::Read);
             }
             OperationResult::Redirected(options) => pipeline.frame(&self.tracking.turn_on(*options, Target::Remote)),
+            OperationResult::Switched(tense) => {
+                self.session.tense = tense;
+                Frame::OK.write(&mut pipeline.output_mut().writer());
+            }
             OperationResult::Exported(snapshot, reply) => {
                 self.export.keep(snapshot);
                 pipeline.output_mut().write_read(replica, Ok(reply), &Shape::Plain);

@@ -7,4 +7,5 @@ pub(super) mod lease;
 pub(super) mod rows;
 pub(super) mod scan;
 pub(super) mod snapshot;
+pub(super) mod state;
 pub(super) mod transfer;

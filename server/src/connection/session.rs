@@ -8,6 +8,7 @@ pub(super) mod monitor;
 pub(super) mod pubsub;
 pub(super) mod tracking;
 
+use super::pinned::state::Tense;
 use bytes::Bytes;
 use skink_engine::key::Space;
 
@@ -18,11 +19,13 @@ pub(crate) struct Session {
     /// `None` after a failed `SELECT`. Many client libraries ignore its error, and would then use the wrong database.
     database: Option<Space>,
     stale_reads: bool,
+    /// What `RESTOREPOINT READ` has set.
+    pub(super) tense: Tense,
 }
 
 impl Session {
-    pub(super) fn new(id: u64) -> Session {
-        Session { id, name: Bytes::new(), database: Some(Space::DEFAULT), stale_reads: false }
+    pub(super) fn new(id: u64, tense: Tense) -> Session {
+        Session { id, name: Bytes::new(), database: Some(Space::DEFAULT), stale_reads: false, tense }
     }
 
     pub(super) fn id(&self) -> u64 {

@@ -110,6 +110,8 @@ impl Reach {
         named.and(match request {
             // A snapshot has the slots that the shard owned when it was taken, and checks its reads against those.
             Request::Connection(ConnectionRequest::Snapshot(_), _) => return Reach::default(),
+            // The keys of a change may be of any slots.
+            Request::Connection(ConnectionRequest::Point(_), _) => return Reach::default(),
             Request::Execute { command, .. } => Reach::besides_keys(command.command()),
             Request::Script { database, .. } => Reach::of_database(*database),
             Request::Connection(ConnectionRequest::Local(LocalRequest::Select(database)), _) => {

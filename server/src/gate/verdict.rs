@@ -8,6 +8,7 @@ use crate::discovery::slot_check::Violation;
 use crate::proxy::errors::refusal_text;
 use crate::proxy::throttle::Load;
 use crate::redis::RequestError;
+use skink_engine::command::restore_point::Change;
 use skink_engine::command::{CommandError, Demand};
 use skink_engine::env::memory::OutOfMemory;
 use skink_engine::key::slot::Slot;
@@ -55,6 +56,8 @@ pub(crate) enum Wait {
     Admission(Demand, Basis),
     /// The records of a read that are only on the disk. Other clients' reads go on meanwhile.
     ColdRecords,
+    /// The restore point before this deletion.
+    RestorePoint(Box<Change>),
     /// A permit of the throttle.
     Throttle(Load),
 }
@@ -104,6 +107,8 @@ pub(crate) enum Rejection {
     Failover(Redirect),
     #[error("ERR Replica can't interact with the keyspace")]
     Monitor,
+    #[error("READONLY this connection reads a restore point or a backup, so it cannot write or run scripts")]
+    ReadsPast,
     /// A value is too long, there are too many keys, or a payload needs too much work.
     #[error("ERR {0}")]
     Limit(CommandError),

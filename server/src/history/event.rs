@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Events kept of each kind and user, so that a flood evicts none of another kind or user.
 pub(super) const MAX_EVENTS_PER_SERIES: usize = 500;
-/// Events kept of all users together. One user can fill only four series.
+/// Events kept of all users together. One user can fill only five series.
 pub(super) const MAX_USER_EVENTS: usize = 5000;
 /// Maximum bytes of an event's detail.
 pub(super) const MAX_DETAIL_LEN: usize = 300;
@@ -45,6 +45,8 @@ pub(crate) enum Kind {
     Shard,
     /// A peer has reported a backup that finished later than any that was known here.
     PeerBackup,
+    /// A tool has begun to change many keys.
+    Change,
 }
 
 impl Kind {
@@ -63,6 +65,7 @@ impl Kind {
             Kind::Redelivery => "redelivery",
             Kind::Abort => "abort",
             Kind::Shard => "shard",
+            Kind::Change => "change",
         }
     }
 }
@@ -77,6 +80,11 @@ pub(crate) struct Actor {
 impl Actor {
     pub(crate) fn new(user: &str, address: Option<IpAddr>) -> Actor {
         Actor { user: printable(user, MAX_USER_LEN), address }
+    }
+
+    /// Returns the name of its user, as it is safe to show.
+    pub(crate) fn user(&self) -> &str {
+        &self.user
     }
 }
 

@@ -69,6 +69,9 @@ impl Monitor {
         for fault in replica.engine().archive().take_gaps() {
             record(Kind::Backup, format!("the restorable history has a gap: {}", fault.without_advice()));
         }
+        for corruption in replica.engine().archive().points().take_corrupt() {
+            record(Kind::Checkpoint, corruption);
+        }
         let repairs = replica.repairs();
         if repairs != self.repairs && history.record_once(repairs.repairs().flat_map(repair_events)) {
             self.repairs = repairs;

@@ -15,7 +15,6 @@ mod api;
 pub(super) use access::Visitor;
 
 use crate::context::ServerContext;
-use crate::observability::queues::Unreadable;
 use crate::statement::ShowTopic;
 use access::Refusal;
 use hyper::body::Bytes;
@@ -80,7 +79,7 @@ pub(super) async fn answer(
         (Ok(()), Resource::Status) => json(api::status(server)),
         (Ok(()), Resource::Queues) => match api::queues(server).await {
             Ok(rows) => json(rows),
-            Err(Unreadable(why)) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, why + "\n"),
+            Err(api::Unreadable(why)) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, why + "\n"),
         },
         (Ok(()), Resource::History) if server.history.loaded().await => json(api::history(server)),
         (Ok(()), Resource::History) => {

@@ -125,6 +125,7 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("proto-max-bulk-len", shape.max_value_len.to_string()),
         ("save", String::new()),
         ("recovery.mode", config.replica.recovery.to_string()),
+        ("restore_points", (if config.replica.has_restore_points { "on" } else { "off" }).into()),
         ("retention_seconds", config.replica.retention.unwrap_or_default().as_secs().to_string()),
         ("redeliver", config.redeliver.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
         ("requirepass", String::new()),
@@ -187,6 +188,7 @@ pub(crate) fn show(server: &ServerContext, topic: ShowTopic) -> Vec<Vec<String>>
         ShowTopic::SlowLog => slow::request_rows(&server.slow_log),
         ShowTopic::Scripts => slow::script_rows(server),
         ShowTopic::Queues => unreachable!("it reads keys, so its callers pin a cut for `queues::rows`"),
+        ShowTopic::RestorePoints => unreachable!("it asks the other replicas, so its callers wait for `points::rows`"),
         ShowTopic::Restorable => restorable::rows(replica),
         ShowTopic::Recovery => {
             let report = replica.recovery();

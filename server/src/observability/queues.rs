@@ -15,8 +15,8 @@ mod reader;
 
 use crate::config::job_libraries::{Counts, Front, LIBRARIES, Layout, Library, Size, Timestamp, key_of};
 use crate::context::ServerContext;
-use crate::proxy::errors::{command_error_text, report_fault};
 use crate::proxy::redelivery::{Pop, Recognizer};
+use crate::resp::Frame;
 use crate::statement::show::QueueRow;
 use bytes::Bytes;
 use census::{Census, Queues};
@@ -39,9 +39,6 @@ const MAX_PROCESSES: usize = 10_000;
 const MAX_PRIORITIES: usize = 32;
 /// The name in the row of what all queues of a library share.
 const SHARED: &str = "(all)";
-
-/// The error reply if the cut cannot be read.
-pub(crate) struct Unreadable(pub(crate) String);
 
 /// A queue. With an empty name and no lists, it stands for all queues with its prefix.
 struct Queue<'a> {
@@ -66,13 +63,12 @@ struct Listing<'a> {
 }
 
 /// Lists the queues, with expiry and ages at `now_ms`. It must run on a blocking thread.
-pub(crate) fn rows(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Result<Vec<QueueRow>, Unreadable> {
-    cut.ownership().check_confirmed().map_err(|error| Unreadable(command_error_text(&error)))?;
+pub(crate) fn rows(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Result<Vec<QueueRow>, Fault> {
     let (recognizer, version) = (&server.redelivery.recognizer, server.replica.engine().version());
     let mut listing = Listing { reader: Reader::new(cut, now_ms), recognizer, version, rows: Vec::new() };
     for database in Space::databases().filter(|database| cut.key_count_in(*database) > 0) {
         listing.reader.database = database;
-        listing.add_database().map_err(|fault| Unreadable(report_fault(&server.replica, &fault)))?;
+        listing.add_database()?;
         if listing.reader.is_exhausted() {
             let db = database.get();
             listing.warn("", format!("the list ends in database {db}, because the queues or their jobs are too large"));
@@ -80,6 +76,42 @@ pub(crate) fn rows(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Resu
         }
     }
     Ok(listing.rows)
+}
+
+/// Describes which keys belong together, as `[database, name, prefixes, keys]` for each queue. A job of BullMQ or RQ has
+/// keys of its own, and those of RQ do not name their queue. A null name says that the list is incomplete.
+pub(crate) fn groups(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Result<Vec<Frame>, Fault> {
+    let (mut reader, mut groups) = (Reader::new(cut, now_ms), Vec::new());
+    for database in Space::databases().filter(|database| cut.key_count_in(*database) > 0) {
+        reader.database = database;
+        let mut census = Census::new(&reader, &server.redelivery.recognizer);
+        let mut is_complete = discovery::search(&reader, &mut census)?;
+        let by_library = census.finish();
+        let mut add = |name: Option<&[u8]>, prefixes: Vec<Bytes>, keys: Vec<Bytes>| {
+            let [prefixes, keys] = [prefixes, keys].map(|all| Frame::Array(all.into_iter().map(Frame::Bulk).collect()));
+            let name = name.map_or(Frame::Null, |name| Frame::bulk(name.to_vec()));
+            groups.push(Frame::Array(vec![Frame::Integer(database.get().into()), name, prefixes, keys]));
+        };
+        for (library, found) in LIBRARIES.iter().filter_map(|library| Some((library, by_library.get(library.name)?))) {
+            is_complete &= !found.has_more;
+            for (prefix, queues) in &found.by_prefix {
+                if library.layout == Layout::Ids && !prefix.is_empty() {
+                    let lists = queues.values().flatten().cloned().collect();
+                    add(Some(prefix.strip_suffix(b":").unwrap_or(prefix)), vec![prefix.clone().into()], lists);
+                    continue;
+                }
+                let shown_prefix = prefix.strip_prefix(library.prefix.as_bytes()).unwrap_or(prefix);
+                for (name, lists) in queues {
+                    let own = (library.layout == Layout::Marked).then(|| key_of(prefix, "*:", name).into());
+                    add(Some(&[shown_prefix, name].concat()), Vec::from_iter(own), lists.iter().cloned().collect());
+                }
+            }
+        }
+        if !is_complete || reader.is_exhausted() {
+            add(None, Vec::new(), Vec::new());
+        }
+    }
+    Ok(groups)
 }
 
 impl Listing<'_> {

@@ -11,6 +11,7 @@ use crate::activity::scripts::ScriptStatistics;
 use crate::auth::user::User;
 use crate::context::ServerContext;
 use crate::discovery::slot_check::Slots;
+use crate::proxy::mass_changes::deletion_by;
 use crate::redis::{RequestError, ScriptName, ScriptRequest};
 use crate::resp::{Frame, ProtocolVersion, ReplyWriter};
 use crate::util::hex;
@@ -156,6 +157,11 @@ impl Interpreter {
             return Ok(Ending::Discard(answer.encode()));
         }
         answer.flush = draft.flush().map(|flush| (flush_command(flush), draft.context().revision));
+        if let Some(change) = answer.flush.as_ref().and_then(|(flush, _)| deletion_by(flush))
+            && self.environment.server().is_ok_and(|server| !server.mass_changes.admit_script(change))
+        {
+            return Ok(Ending::Postpone);
+        }
         Ok(Ending::Commit(answer.encode()))
     }
 }

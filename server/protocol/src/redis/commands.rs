@@ -34,6 +34,7 @@ pub(super) mod cluster;
 mod connection;
 mod membership;
 pub(super) mod pubsub;
+pub(super) mod restore_points;
 pub(super) mod tracking;
 
 use super::table::{CommandSpec, Flags, Parsed};
@@ -63,6 +64,7 @@ pub(super) static FAMILIES: &[&[CommandSpec]] = &[
     connection::COMMANDS,
     administration::COMMANDS,
     backup::COMMANDS,
+    restore_points::COMMANDS,
     membership::COMMANDS,
     cluster::COMMANDS,
     acl::COMMANDS,

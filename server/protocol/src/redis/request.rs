@@ -3,8 +3,8 @@
 
 use super::rules::{ON_KEYS, SCRIPT_CALL, WaitsFor};
 use super::{
-    AclRequest, ClientFilter, ClusterQuery, CommandSpec, PubSubRequest, ScriptRequest, Shape, SlotRequest,
-    SnapshotRequest, TrackingRequest,
+    AclRequest, ClientFilter, ClusterQuery, CommandSpec, PointRequest, PubSubRequest, ScriptRequest, Shape,
+    SlotRequest, SnapshotRequest, TrackingRequest,
 };
 use crate::resp::{Frame, ProtocolVersion};
 use bytes::Bytes;
@@ -120,6 +120,8 @@ pub enum ConnectionRequest {
     Snapshot(SnapshotRequest),
     /// `BACKUP`.
     Backup(BackupRequest),
+    /// `RESTOREPOINT`.
+    Point(Box<PointRequest>),
     /// No client sends this. It stands in for a request that must wait until its slot may be served, and then passes
     /// that to the gate again.
     Resume,

@@ -81,6 +81,8 @@ pub enum Release {
     V0_5,
     /// 0.6.0.
     V0_6,
+    /// 0.7.0.
+    V0_7,
 }
 
 impl Release {
@@ -92,6 +94,7 @@ impl Release {
             Release::V0_4 => "0.4.0",
             Release::V0_5 => "0.5.0",
             Release::V0_6 => "0.6.0",
+            Release::V0_7 => "0.7.0",
         }
     }
 }

@@ -5,6 +5,7 @@ use super::terms::{NewValue, field, key, new_value, value};
 use super::token::{Token, Tokens, shown};
 use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
+use crate::redis::{MAX_POINT_NAME_LEN, point_name};
 use bytes::Bytes;
 use skink_commands::command::{
     Command, Condition, Expiry, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order, Put, PutMode,
@@ -59,18 +60,23 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
         checkpoint(tokens)
     } else if tokens.keyword("EXPLAIN")? {
         match command(tokens)? {
+            Some(Statement::CreatePoint(_)) | None => Err(tokens.unexpected()),
             Some(command) => Ok(Statement::Explain(Box::new(command))),
-            None => Err(tokens.unexpected()),
         }
     } else if tokens.keyword("SHOW")? {
         for topic in ShowTopic::ALL {
-            if tokens.keyword(topic.keyword())? {
+            let mut words = topic.keyword().split(' ');
+            if tokens.keyword(words.next().unwrap_or_default())? {
+                words.try_for_each(|word| tokens.require_keyword(word))?;
                 return show(tokens, topic).map(Statement::Show);
             }
         }
         Err(tokens.unexpected())
     } else if tokens.keyword("COMPACT")? {
         Ok(Statement::Compact)
+    } else if tokens.keyword("ERASE")? {
+        ["RESTORE", "POINTS"].into_iter().try_for_each(|word| tokens.require_keyword(word))?;
+        Ok(Statement::ErasePoints)
     } else if tokens.keyword("BACKUP")? {
         tokens.require_keyword("TO")?;
         let (folder, offset) = tokens.text("a folder in single quotes", "folder", MAX_FOLDER_LEN)?;
@@ -106,6 +112,13 @@ fn checkpoint(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
     }
 }
 
+/// Parses the rest of `CREATE RESTORE POINT`.
+fn create_point(tokens: &mut Tokens<'_>) -> Result<Statement, Failure> {
+    ["RESTORE", "POINT"].into_iter().try_for_each(|word| tokens.require_keyword(word))?;
+    let (name, offset) = tokens.text("a name in single quotes", "name", MAX_POINT_NAME_LEN)?;
+    point_name(&name).map(Statement::CreatePoint).map_err(|rule| Failure::new(offset, rule))
+}
+
 /// Maximum number of fields that a search returns for each hash.
 const MAX_SEARCH_FIELDS: usize = 1024;
 
@@ -115,6 +128,9 @@ const MAX_FOLDER_LEN: usize = 4095;
 /// Parses a statement on keys, if one comes next.
 fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
     let (command, kind) = if tokens.keyword("CREATE")? {
+        if tokens.is_at("RESTORE")? {
+            return create_point(tokens).map(Some);
+        }
         (put(tokens, PutMode::Create)?, StatementKind::Create)
     } else if tokens.keyword("READ")? {
         return read(tokens).map(Some);

@@ -28,6 +28,8 @@ impl Statement {
             Statement::Checkpoint => "CHECKPOINT".to_string(),
             Statement::Hold(timeout) => format!("CHECKPOINT HOLD {}", timeout.as_secs()),
             Statement::Release => "CHECKPOINT RELEASE".to_string(),
+            Statement::CreatePoint(name) => format!("CREATE RESTORE POINT {}", Literal(name.as_bytes())),
+            Statement::ErasePoints => "ERASE RESTORE POINTS".to_string(),
             Statement::Compact => "COMPACT".to_string(),
             Statement::Backup { folder } => format!("BACKUP TO {}", Literal(folder.as_os_str().as_bytes())),
         })

@@ -83,6 +83,25 @@ pub struct RestorableRow {
     pub last_revision: u64,
 }
 
+/// A row of `SHOW RESTORE POINTS`. A point has one for each change that shares it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PointRow {
+    /// The point's number, which is the last instance that it includes.
+    pub point: u64,
+    /// The time of its state, as in RFC 3339.
+    pub time: String,
+    /// The name of the change's `Cause`.
+    pub cause: String,
+    /// The name that an admin has given it.
+    pub name: Option<String>,
+    /// Who has made the change, if that is known and may be shown.
+    pub user: Option<String>,
+    /// The number of its keys, if that may be shown.
+    pub keys: Option<u64>,
+    /// The replicas that have it, separated by commas.
+    pub replicas: String,
+}
+
 /// A row of `SHOW QUEUES`. A figure is `None` if the library does not record it, or if another shard has its key.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct QueueRow {

@@ -10,7 +10,7 @@ use crate::context::reconfigure;
 use crate::history::{Actor, Event, History, Kind};
 use crate::observability::info;
 use crate::proxy::Observer;
-use crate::redis::{AdminRequest, CommandSpec, ConnectionRequest, SlotRequest};
+use crate::redis::{AdminRequest, CommandSpec, ConnectionRequest, PointRequest, SlotRequest};
 use crate::resp::Frame;
 use crate::statement::{ShowTopic, Statement};
 use skink_engine::command::{Action, Command, CommandError, DatabaseCommand, Reply};
@@ -39,6 +39,7 @@ pub(crate) fn command(
             format!(" {slots}")
         }
         ConnectionRequest::Admin(AdminRequest::ConfigSet(pairs)) => reconfigure::valid_pairs(server, pairs),
+        ConnectionRequest::Point(request) if let PointRequest::Create(name) = &**request => format!(" {name}"),
         _ => String::new(),
     };
     let name = spec.name.replace('|', " ").to_ascii_uppercase();

@@ -11,8 +11,9 @@ use crate::connection::pinned::lease::{Absent, Lease};
 use crate::connection::pinned::rows::Layout;
 use crate::connection::pinned::scan::{PageLimits, Scan, Stop};
 use crate::connection::pinned::snapshot::{Selection, Snapshot};
+use crate::connection::pinned::state::Tense;
 use crate::connection::pipeline::Pipeline;
-use crate::connection::pipeline::operation::{self, Operation, OperationResult};
+use crate::connection::pipeline::operation::{self, Operation, OperationResult, Source};
 use crate::connection::thread::ThreadContext;
 use crate::redis::{ExportRequest, KeyScan, KeySelection, Shape, SnapshotRequest};
 use crate::resp::Frame;
@@ -33,12 +34,15 @@ const TIMED_OUT: &str = "ERR the export or cursor ended because no page was requ
 /// Handles an `EXPORT` subcommand.
 pub(crate) fn execute(
     request: ExportRequest,
+    tense: &Tense,
     lease: &mut Lease<Snapshot>,
     context: &Rc<ThreadContext>,
     pipeline: &mut Pipeline,
 ) {
     match request {
-        ExportRequest::Begin { has_details } => begin(lease, context, pipeline, Selection::Everything { has_details }),
+        ExportRequest::Begin { has_details } => {
+            begin(tense, lease, context, pipeline, Selection::Everything { has_details })
+        }
         ExportRequest::Next(database, after) => {
             let has_details =
                 lease.get().is_some_and(|it| matches!(it.selection, Selection::Everything { has_details: true }));
@@ -49,7 +53,7 @@ pub(crate) fn execute(
         }
         ExportRequest::Read(command) => read(lease, context, pipeline, move |snapshot| snapshot.read(&command)),
         ExportRequest::Time => read(lease, context, pipeline, |snapshot| Ok(snapshot.time())),
-        ExportRequest::Deliveries => read(lease, context, pipeline, |snapshot| Ok(snapshot.delivery_count())),
+        ExportRequest::Deliveries => read(lease, context, pipeline, Snapshot::delivery_count),
         ExportRequest::DeliveriesAfter(id) => read(lease, context, pipeline, move |snapshot| snapshot.deliveries(id)),
         ExportRequest::Libraries => read(lease, context, pipeline, Snapshot::libraries),
         ExportRequest::End => {
@@ -62,13 +66,13 @@ pub(crate) fn execute(
 /// Handles `STATEMENT SNAPSHOT`, `SCAN` and `CALL` in the connection's database.
 pub(crate) fn execute_on_snapshot(
     request: SnapshotRequest,
-    (database, is_stale): (Space, bool),
+    (database, is_stale, tense): (Space, bool, &Tense),
     lease: &mut Lease<Snapshot>,
     context: &Rc<ThreadContext>,
     pipeline: &mut Pipeline,
 ) {
     match request {
-        SnapshotRequest::Begin => begin(lease, context, pipeline, Selection::OnRequest { is_stale }),
+        SnapshotRequest::Begin => begin(tense, lease, context, pipeline, Selection::OnRequest { is_stale }),
         SnapshotRequest::Scan(scan) => {
             let KeyScan { keys, count, contents } = *scan;
             let scan =
@@ -77,13 +81,14 @@ pub(crate) fn execute_on_snapshot(
         }
         SnapshotRequest::Read { mut command, .. } => {
             command.database = database;
-            execute(ExportRequest::Read(command), lease, context, pipeline)
+            execute(ExportRequest::Read(command), tense, lease, context, pipeline)
         }
     }
 }
 
 /// Pins the state that later requests read.
 pub(crate) fn begin(
+    tense: &Tense,
     lease: &mut Lease<Snapshot>,
     context: &Rc<ThreadContext>,
     pipeline: &mut Pipeline,
@@ -99,28 +104,22 @@ pub(crate) fn begin(
         Selection::OnRequest { .. } => (&context.server.cursors, "queries and cursors"),
     };
     match Arc::clone(permits).try_acquire_owned() {
-        Ok(permit) => pipeline.start(pin(Rc::clone(context), selection, permit)),
+        Ok(permit) => {
+            pipeline.start(pin(Rc::clone(context), Source::of(tense, selection.is_stale()), selection, permit))
+        }
         Err(_) => pipeline.error(format_args!("TRYAGAIN too many {name} are open on this replica")),
     }
 }
 
-/// Pins a cut that includes every acknowledged write, unless it may be stale.
-fn pin(context: Rc<ThreadContext>, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
+fn pin(context: Rc<ThreadContext>, source: Source, selection: Selection, permit: OwnedSemaphorePermit) -> Operation {
     Box::pin(async move {
-        let is_stale = selection.is_stale();
-        let pinned = async {
-            let clock = operation::settle_time(&context, is_stale).await?;
-            operation::pin_with_time(&context.server.replica, is_stale, clock).await
-        };
-        let (cut, now_ms) = match pinned.await {
-            Ok(pinned) => pinned,
-            Err(failure) => return failure,
-        };
-        if let Err(error) = cut.ownership().check_confirmed() {
-            return OperationResult::LocalRead(Ok(Reply::Failed(error)), Shape::Plain);
+        let pinned = async { source.settle(&context).await?.pin(&context.server.replica).await };
+        match pinned.await.map(|(state, now_ms)| Snapshot::open(selection, state, now_ms, permit)) {
+            Ok(Ok((_, failure @ Reply::Failed(_)))) => OperationResult::LocalRead(Ok(failure), Shape::Plain),
+            Ok(Ok((snapshot, reply))) => OperationResult::Exported(Box::new(snapshot), reply),
+            Ok(Err(fault)) => OperationResult::LocalRead(Err(fault), Shape::Plain),
+            Err(failure) => failure,
         }
-        let (snapshot, reply) = Snapshot::open(selection, cut, now_ms, permit);
-        OperationResult::Exported(Box::new(snapshot), reply)
     })
 }
 

@@ -1,31 +1,44 @@
-//! Answers `SHOW QUEUES` from a pinned cut, on a blocking thread.
+//! Answers `SHOW QUEUES` and `RESTOREPOINT QUEUES` from a pinned state, on a blocking thread.
 
-use crate::connection::pipeline::operation::{self, Operation, OperationResult, slice_permit};
+use crate::connection::pipeline::operation::{Operation, OperationResult, Source, slice_permit};
 use crate::connection::thread::ThreadContext;
-use crate::observability::queues::{self, Unreadable};
+use crate::context::ServerContext;
+use crate::observability::queues;
+use crate::proxy::errors::{command_error_text, report_fault};
 use crate::resp::Frame;
 use crate::statement::show::to_table;
 use crate::util::blocking::run_blocking;
+use skink_engine::engine::PinnedCut;
+use skink_engine::error::Fault;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Returns the operation that answers. The cut is up to date unless `is_stale` is set.
-pub(super) fn show(context: &Rc<ThreadContext>, is_stale: bool) -> Operation {
-    let context = Rc::clone(context);
-    Box::pin(async move { run(&context, is_stale).await.map_or_else(|failure| failure, OperationResult::Frame) })
+/// Lists something about the queues of a cut, with expiry at a time.
+pub(crate) type Listing = fn(&ServerContext, &PinnedCut, u64) -> Result<Vec<Frame>, Fault>;
+
+/// The listing of `SHOW QUEUES`.
+pub(crate) fn table(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Result<Vec<Frame>, Fault> {
+    let row = |cells: Vec<String>| Frame::Array(cells.into_iter().map(Frame::bulk).collect());
+    Ok(to_table(queues::rows(server, cut, now_ms)?.into_iter()).into_iter().map(row).collect())
 }
 
-async fn run(context: &ThreadContext, is_stale: bool) -> Result<Frame, OperationResult> {
-    let clock = operation::settle_time(context, is_stale).await?;
+/// Returns the operation that answers.
+pub(super) fn list(context: &Rc<ThreadContext>, source: Source, listing: Listing) -> Operation {
+    let context = Rc::clone(context);
+    Box::pin(async move { run(&context, source, listing).await.map_or_else(|failure| failure, OperationResult::Frame) })
+}
+
+async fn run(context: &ThreadContext, source: Source, listing: Listing) -> Result<Frame, OperationResult> {
+    let source = source.settle(context).await?;
     let (server, permit) = (Arc::clone(&context.server), slice_permit(context).await);
-    let (cut, now_ms) = operation::pin_with_time(&server.replica, is_stale, clock).await?;
+    let (state, now_ms) = source.pin(&server.replica).await?;
     let reply = run_blocking(move || {
         let _permit = permit;
-        let row = |cells: Vec<String>| Frame::Array(cells.into_iter().map(Frame::bulk).collect());
-        match queues::rows(&server, &cut, now_ms) {
-            Ok(rows) => Frame::Array(to_table(rows.into_iter()).into_iter().map(row).collect()),
-            Err(Unreadable(reply)) => Frame::error(reply),
-        }
+        let reply = state.read(|cut| match cut.ownership().check_confirmed() {
+            Ok(()) => listing(&server, cut, now_ms).map(Frame::Array),
+            Err(error) => Ok(Frame::error(command_error_text(&error))),
+        });
+        reply.unwrap_or_else(|fault| Frame::error(report_fault(&server.replica, &fault)))
     });
     Ok(reply.await.unwrap_or_else(|error| Frame::error(format!("ERR the read failed: {error}"))))
 }

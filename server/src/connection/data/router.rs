@@ -16,6 +16,7 @@
 //! `NOLOOP` is the option of `CLIENT TRACKING` that spares a client the invalidations for its own writes.
 
 use super::flush;
+use super::queues::{self, Listing};
 use super::scripts::{self, ScriptCalls};
 use super::search;
 use super::transaction::Transaction;
@@ -23,7 +24,8 @@ use super::watch::{self, AbsenceGuard, Watches};
 use crate::activity::clients::Client;
 use crate::config::sizes::MAX_OUTPUT;
 use crate::connection::admin::audit;
-use crate::connection::pipeline::operation::{Effect, Operation};
+use crate::connection::pinned::state::Tense;
+use crate::connection::pipeline::operation::{Effect, Operation, Source};
 use crate::connection::pipeline::{Freshness, Pipeline, logged_bytes, operation};
 use crate::connection::session::auth::Auth;
 use crate::connection::session::tracking::Tracking;
@@ -31,15 +33,18 @@ use crate::connection::thread::ThreadContext;
 use crate::context::ServerContext;
 use crate::gate::{self, Admitted, Grant, Rejection, Sender, Stop, Wait};
 use crate::proxy::Funding;
+use crate::proxy::mass_changes::deletion_by;
 use crate::proxy::throttle::Permit;
 use crate::redis::{Request, Shape, WaitsFor};
 use crate::script::call::{Body, Step};
 use crate::statement::Search;
+use skink_engine::backup::archive::Point;
 use skink_engine::command::{Access, Action, Command, DatabaseCommand, Footprint, Plan, Precondition, StringCommand};
 use skink_engine::key::Space;
 use skink_replication::batch::admission::SmallWrite;
 use skink_replication::constants::sizes::MAX_CALL_LEN;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Whether a command's request has its place among the connection's other requests.
@@ -74,6 +79,8 @@ enum Route {
     PinnedRead { is_stale: bool },
     /// A count of a database's keys, between two batches.
     Count { is_stale: bool },
+    /// A read of this restore point.
+    PointRead(Arc<Point>),
 }
 
 /// What routing one command borrows from its connection.
@@ -85,6 +92,7 @@ pub(crate) struct Router<'a> {
     pub(crate) watches: &'a Watches,
     pub(crate) auth: &'a Auth,
     pub(crate) client: &'a Client,
+    pub(crate) tense: &'a Tense,
     /// Whether the client asked for a stale read.
     pub(crate) wants_stale: bool,
 }
@@ -114,6 +122,11 @@ impl Router<'_> {
     // Inlined, so that no request builds a `Route` in memory.
     #[inline(always)]
     fn route(&mut self, plan: &mut Plan, shape: &mut Shape, turn: Turn) -> Result<Route, Stop> {
+        if self.tense.is_past()
+            && let Some(route) = self.route_in_past(plan)?
+        {
+            return Ok(route);
+        }
         let is_first_try = matches!(turn, Turn::Pending);
         let permit = match turn {
             Turn::Taken(permit) => permit,
@@ -134,6 +147,9 @@ impl Router<'_> {
         let (context, client) = (&**self.context, self.client);
         // Whether the command is a take that a shutdown no longer admits.
         let mut is_late_pop = false;
+        if plan.footprint() == Footprint::Everything && !plan.is_read_only() {
+            self.wait_for_restore_point(plan)?;
+        }
         match plan.command().action {
             Action::Database(DatabaseCommand::Flush) => {
                 if let Some(steps) = self.flush_steps(plan.command().database)? {
@@ -174,6 +190,30 @@ impl Router<'_> {
             Grant::Reservation(admitted) => Route::Write(admitted),
             Grant::AfterEvaluation => Route::LargeCall,
         })
+    }
+
+    /// Returns the route of a connection that reads the past, unless this shard has only the present to show.
+    #[cold]
+    fn route_in_past(&mut self, plan: &Plan) -> Result<Option<Route>, Stop> {
+        if !plan.is_read_only() {
+            return Err(Rejection::ReadsPast.into());
+        }
+        self.wait_for(WaitsFor::Everything)?;
+        self.pipeline.calls_mut().note_access(Access::Read);
+        Ok(self.tense.point().map(Route::PointRead))
+    }
+
+    /// Lets a mass deletion wait for its restore point, which then has the earlier writes of its connection too.
+    #[cold]
+    fn wait_for_restore_point(&self, plan: &Plan) -> Result<(), Stop> {
+        let Some(mut change) = deletion_by(plan.command()) else { return Ok(()) };
+        self.wait_for(WaitsFor::Everything)?;
+        gate::check_quorum(&self.context.server, self.client, false)?;
+        change.user = self.auth.actor().user().into();
+        match self.context.server.mass_changes.is_prepared(&change) {
+            true => Ok(()),
+            false => Err(Wait::RestorePoint(Box::new(change)).into()),
+        }
     }
 
     /// Chooses the route of a read. One that needs a call, a pinned cut or a guard for watched keys first waits for all
@@ -334,6 +374,7 @@ impl Router<'_> {
             Ok(Route::Count { is_stale }) => {
                 self.pipeline.start(operation::count(&context.server.replica, plan.command().database, shape, is_stale))
             }
+            Ok(Route::PointRead(point)) => self.pipeline.start(operation::read_point(context, point, plan, shape)),
             Err(Stop::Wait(reason)) => self.hold_back(reason, plan, shape),
             Err(Stop::Refuse(rejection)) => self.refuse(&rejection),
         }
@@ -412,18 +453,18 @@ impl Router<'_> {
     /// Starts a search. The queue must be empty.
     pub(crate) fn search(&mut self, search: Search, rows: bool) {
         self.pipeline.calls_mut().note_access(Access::Read);
-        if self.has_quorum(self.may_read_stale()) {
-            let (is_stale, stopwatch) = (self.reads_stale(), self.pipeline.calls_mut().stopwatch());
+        if let Some(source) = self.source() {
+            let stopwatch = self.pipeline.calls_mut().stopwatch();
             let (bytes, version) = (search.size(), self.pipeline.output_mut().version());
-            let operation = search::in_one_reply(self.context, search, rows, is_stale, version, stopwatch);
+            let operation = search::in_one_reply(self.context, search, rows, source, version, stopwatch);
             self.pipeline.start_search(operation, bytes);
         }
     }
 
-    /// Starts `SHOW QUEUES`. The queue must be empty.
-    pub(crate) fn show_queues(&mut self) {
-        if self.has_quorum(self.may_read_stale()) {
-            self.pipeline.start(super::queues::show(self.context, self.reads_stale()));
+    /// Starts a listing of the job queues. The queue of requests must be empty.
+    pub(crate) fn list_queues(&mut self, listing: Listing) {
+        if let Some(source) = self.source() {
+            self.pipeline.start(queues::list(self.context, source, listing));
         }
     }
 
@@ -431,15 +472,18 @@ impl Router<'_> {
     pub(crate) fn call(&mut self, body: Body, watched: Vec<Precondition>) {
         self.pipeline.calls_mut().note_access(body.access());
         match gate::check_call(&self.context.server, self.client) {
+            _ if self.tense.is_past() => self.pipeline.reject(&Rejection::ReadsPast),
             Ok(()) => self.scripts.push(&self.context.server, self.pipeline, self.auth, body, watched),
             Err(rejection) => self.pipeline.reject(&rejection),
         }
     }
 
-    /// Returns whether a request that is not a command passes [`gate::check_quorum`], and otherwise answers it.
-    fn has_quorum(&mut self, is_stale_read: bool) -> bool {
-        let result = gate::check_quorum(&self.context.server, self.client, is_stale_read);
-        result.inspect_err(|rejection| self.pipeline.reject(rejection)).is_ok()
+    /// Returns the state for a read that is not a command, or answers it because it fails [`gate::check_quorum`].
+    fn source(&mut self) -> Option<Source> {
+        let is_local = self.may_read_stale() || self.tense.point().is_some();
+        let result = gate::check_quorum(&self.context.server, self.client, is_local);
+        result.inspect_err(|rejection| self.pipeline.reject(rejection)).ok()?;
+        Some(Source::of(self.tense, self.reads_stale()))
     }
 
     /// Refuses a request as [`gate::check_quorum`] does.

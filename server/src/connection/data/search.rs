@@ -5,13 +5,13 @@
 
 use crate::connection::pinned::lease::Lease;
 use crate::connection::pinned::scan::{PageLimits, Scan, Stop};
-use crate::connection::pipeline::operation::{self, Operation, OperationResult, run_slice, slice_permit};
+use crate::connection::pinned::state::State;
+use crate::connection::pipeline::operation::{Operation, OperationResult, Source, run_slice, slice_permit};
 use crate::connection::thread::ThreadContext;
 use crate::redis::{Shape, result_too_large};
 use crate::resp::{Frame, ProtocolVersion};
 use crate::statement::{Search, SearchOutput};
 use skink_engine::command::MAX_RANGE_LIMIT;
-use skink_engine::engine::PinnedCut;
 use skink_replication::types::metrics::Stopwatch;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const ONE_REPLY: PageLimits = PageLimits { rows: MAX_RANGE_LIMIT as usize, bytes
 /// A search without a cursor.
 struct Running {
     scan: Scan,
-    cut: PinnedCut,
+    state: State,
     now_ms: u64,
 }
 
@@ -31,14 +31,14 @@ pub(crate) fn in_one_reply(
     context: &Rc<ThreadContext>,
     search: Search,
     rows: bool,
-    is_stale: bool,
+    source: Source,
     version: ProtocolVersion,
     stopwatch: Stopwatch,
 ) -> Operation {
     let context = Rc::clone(context);
-    Box::pin(async move {
-        run(&context, search, rows, is_stale, version, &stopwatch).await.unwrap_or_else(|failure| failure)
-    })
+    Box::pin(
+        async move { run(&context, search, rows, source, version, &stopwatch).await.unwrap_or_else(|failure| failure) },
+    )
 }
 
 /// Each pinned cut keeps replaced files on disk, so only a few searches may keep theirs beyond the first slice. The
@@ -47,22 +47,22 @@ async fn run(
     context: &ThreadContext,
     search: Search,
     rows: bool,
-    is_stale: bool,
+    source: Source,
     version: ProtocolVersion,
     stopwatch: &Stopwatch,
 ) -> Result<OperationResult, OperationResult> {
-    let clock = operation::settle_time(context, is_stale).await?;
+    let source = source.settle(context).await?;
     let (mut lease, mut long_permit) = (Lease::default(), None);
     loop {
         let permit = slice_permit(context).await;
         let running = match lease.take() {
             Ok(running) => running,
             Err(_) => {
-                let (cut, now_ms) = operation::pin_with_time(&context.server.replica, is_stale, clock).await?;
-                Box::new(Running { scan: Scan::of_search(search.clone(), rows, ONE_REPLY), cut, now_ms })
+                let (state, now_ms) = source.pin(&context.server.replica).await?;
+                Box::new(Running { scan: Scan::of_search(search.clone(), rows, ONE_REPLY), state, now_ms })
             }
         };
-        let advance = move |running: &mut Running| running.scan.advance(&running.cut, running.now_ms, version);
+        let advance = move |running: &mut Running| running.scan.advance(&running.state, running.now_ms, version);
         let (mut running, stop) = run_slice(running, permit, stopwatch, advance).await?;
         let result = match stop {
             Stop::Paused(_) => None,

@@ -7,7 +7,7 @@ use super::router::{Router, Turn};
 use super::watch::Watches;
 use crate::auth::needs::Needs;
 use crate::connection::admin;
-use crate::connection::admin::audit;
+use crate::connection::admin::{audit, points};
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::connection::pipeline::operation::Effect;
 use crate::connection::session::auth::Auth;
@@ -141,7 +141,10 @@ pub(crate) fn execute(mut router: Router<'_>, address: Option<IpAddr>, statement
         Statement::Show(ShowTopic::History { limit }) => {
             router.pipeline.start(audit::show_history(server, limit));
         }
-        Statement::Show(ShowTopic::Queues) => router.show_queues(),
+        Statement::Show(ShowTopic::Queues) => router.list_queues(super::queues::table),
+        Statement::Show(ShowTopic::RestorePoints) => router.pipeline.start(points::show(server, router.auth)),
+        Statement::CreatePoint(name) => points::create(server, router.auth, name, router.pipeline),
+        Statement::ErasePoints => points::erase(server, router.pipeline),
         Statement::Show(topic) => {
             let table = info::show(server, topic);
             router.pipeline.reply(|writer| {

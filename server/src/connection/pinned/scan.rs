@@ -3,6 +3,7 @@
 //! *slice* of time.
 
 use super::rows::{Found, Layout};
+use super::state::State;
 use crate::config::timeouts::SEARCH_SLICE;
 use crate::redis::KeySelection;
 use crate::resp::{ProtocolVersion, ReplyWriter};
@@ -136,7 +137,15 @@ impl Scan {
     }
 
     /// Runs one slice, with expiry evaluated at `now_ms`.
-    pub(crate) fn advance(&mut self, cut: &PinnedCut, now_ms: u64, version: ProtocolVersion) -> Stop {
+    pub(crate) fn advance(&mut self, state: &State, now_ms: u64, version: ProtocolVersion) -> Stop {
+        let advance = |cut: &PinnedCut| match self.advance_on(cut, now_ms, version) {
+            Stop::Failed(Err(fault)) => Err(fault),
+            stop => Ok(stop),
+        };
+        state.read(advance).unwrap_or_else(|fault| Stop::Failed(Err(fault)))
+    }
+
+    fn advance_on(&mut self, cut: &PinnedCut, now_ms: u64, version: ProtocolVersion) -> Stop {
         if let Err(error) = cut.ownership().check_confirmed() {
             return error.into();
         }

@@ -2,6 +2,7 @@
 
 use super::rows::Layout;
 use super::scan::{PageLimits, Scan, Stop};
+use super::state::State;
 use crate::auth::needs::Needs;
 use crate::redis::KeySelection;
 use crate::resp::ProtocolVersion;
@@ -43,7 +44,7 @@ impl Selection {
 
 /// A pinned cut, and how far a cursor has read it.
 pub(crate) struct Snapshot {
-    cut: PinnedCut,
+    state: State,
     /// The time at which expiry is evaluated, in milliseconds since the Unix epoch.
     now_ms: u64,
     pub(crate) selection: Selection,
@@ -56,11 +57,17 @@ impl Snapshot {
     /// Returns the snapshot and the reply that opens it: an export's key counts, or the slots of `STATEMENT SNAPSHOT`.
     pub(crate) fn open(
         selection: Selection,
-        cut: PinnedCut,
+        state: State,
         now_ms: u64,
         permit: OwnedSemaphorePermit,
-    ) -> (Snapshot, Reply) {
-        let (cursor, reply) = match &selection {
+    ) -> Result<(Snapshot, Reply), Fault> {
+        let (cursor, reply) = state.read(|cut| Ok(Snapshot::begin(&selection, cut)))?;
+        Ok((Snapshot { state, now_ms, selection, cursor, _permit: permit }, reply))
+    }
+
+    fn begin(selection: &Selection, cut: &PinnedCut) -> (Option<Scan>, Reply) {
+        match selection {
+            _ if let Err(error) = cut.ownership().check_confirmed() => (None, Reply::Failed(error)),
             Selection::Everything { .. } => {
                 (None, Reply::Array(Space::databases().map(|space| Reply::count(cut.key_count_in(space))).collect()))
             }
@@ -73,18 +80,17 @@ impl Snapshot {
             Selection::Search { search, .. } => {
                 (Some(Scan::of_search(Search::clone(search), true, PageLimits::USUAL)), Reply::Status("OK"))
             }
-        };
-        (Snapshot { cut, now_ms, selection, cursor, _permit: permit }, reply)
+        }
     }
 
     /// Runs one slice of a scan.
     pub(crate) fn advance(&self, scan: &mut Scan, version: ProtocolVersion) -> Stop {
-        scan.advance(&self.cut, self.now_ms, version)
+        scan.advance(&self.state, self.now_ms, version)
     }
 
     /// Returns the number of open deliveries.
-    pub(crate) fn delivery_count(&self) -> Reply {
-        Reply::Integer(self.cut.key_count_in(Space::DELIVERIES) as i64)
+    pub(crate) fn delivery_count(&self) -> Result<Reply, Fault> {
+        self.state.read(|cut| Ok(Reply::count(cut.key_count_in(Space::DELIVERIES))))
     }
 
     /// Returns the needs of `STATEMENT NEXT`, if this is a cursor.
@@ -98,7 +104,8 @@ impl Snapshot {
 
     /// Evaluates a read-only command.
     pub(crate) fn read(&self, command: &Command) -> Result<Reply, Fault> {
-        let reply = self.cut.read_local(command, ReadTime { now_ms: self.now_ms, settled_ms: self.now_ms })?;
+        let time = ReadTime { now_ms: self.now_ms, settled_ms: self.now_ms };
+        let reply = self.state.read(|cut| cut.read_local(command, time))?;
         Ok(reply.expect("no expiry is uncertain at a settled time"))
     }
 
@@ -117,11 +124,14 @@ impl Snapshot {
 
     /// Returns a page of the open deliveries after an id, each as its id, revision, database, list, side and element.
     pub(crate) fn deliveries(&self, after: Bytes) -> Result<Reply, Fault> {
+        self.state.read(|cut| Snapshot::deliveries_of(cut, after))
+    }
+
+    fn deliveries_of(cut: &PinnedCut, after: Bytes) -> Result<Reply, Fault> {
         let (range, mut rows, mut bytes) = (Range::all().after(after, Order::Ascending), Vec::new(), 0);
-        self.cut.walk(Space::DELIVERIES, &range, Order::Ascending, &mut |id, stored| {
+        cut.walk(Space::DELIVERIES, &range, Order::Ascending, &mut |id, stored| {
             // A restored shard can have a delivery from a slot that has moved, which it never returns.
-            let delivery =
-                DeliveryRecord::decode(stored.value).filter(|it| self.cut.ownership().owns(Slot::of(&it.key)));
+            let delivery = DeliveryRecord::decode(stored.value).filter(|it| cut.ownership().owns(Slot::of(&it.key)));
             if let Some(DeliveryRecord { database, key, side, element }) = delivery {
                 bytes += stored.value.len();
                 rows.push(Reply::Array(vec![

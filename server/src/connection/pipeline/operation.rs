@@ -9,10 +9,11 @@
 use crate::config::timeouts::{ADMISSION_CHECK_INTERVAL, SCRIPT_CHECK_INTERVAL, THROTTLE_TIMEOUT};
 use crate::connection::pinned::scan::Stop;
 use crate::connection::pinned::snapshot::Snapshot;
+use crate::connection::pinned::state::{State, Tense};
 use crate::connection::pinned::transfer::Transfer;
 use crate::connection::thread::ThreadContext;
 use crate::gate::Wait;
-use crate::proxy::barrier::{pin, read_barrier};
+use crate::proxy::barrier::{pin, read_barrier, unless_stalled};
 use crate::proxy::errors::{StepError, refusal_text, write_error_text};
 use crate::proxy::throttle::Permit;
 use crate::proxy::{Mailbox, uses_local_clock};
@@ -20,8 +21,9 @@ use crate::redis::{PubSubRequest, Shape, TrackingOptions};
 use crate::resp::Frame;
 use crate::util::blocking::run_blocking;
 use bytes::Bytes;
+use skink_engine::backup::archive::Point;
 use skink_engine::command::{Action, DatabaseCommand, Demand, Plan, Precondition, ReadTime, Reply};
-use skink_engine::engine::{PinnedCut, Pinning};
+use skink_engine::engine::Pinning;
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
 use skink_engine::position::Instance;
@@ -35,7 +37,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// An operation in progress.
 pub(crate) type Operation = Pin<Box<dyn Future<Output = OperationResult>>>;
@@ -79,6 +81,8 @@ pub(crate) enum OperationResult {
     Frame(Frame),
     /// Another replica has the connection to which `CLIENT TRACKING` redirects, with these options.
     Redirected(Box<TrackingOptions>),
+    /// The connection reads this state from now on.
+    Switched(Tense),
     /// A request about subscriptions, or `EXEC`, has what it waited for.
     Prepared(Box<Prepared>, Next),
     /// The current revisions of the keys to watch, or the error reply.
@@ -142,6 +146,15 @@ pub(crate) fn wait(context: &Rc<ThreadContext>, reason: Wait, plan: Plan, shape:
                 let (engine, plan) = (Arc::clone(replica.engine()), plan.clone());
                 // Without a thread, the read waits for the disk itself.
                 let _ = run_blocking(move || engine.store().load(&plan)).await;
+            }
+            Wait::RestorePoint(change) => {
+                let (sender, done) = oneshot::channel();
+                server.mass_changes.prepare_deletion(*change, move || drop(sender.send(Ok(()))));
+                match unless_stalled(Arc::clone(replica), done, |errors| errors.refused).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(refusal)) => return OperationResult::Refused(refusal),
+                    Err(_) => return OperationResult::Refused(Refusal::ShuttingDown),
+                }
             }
             Wait::Throttle(load) => {
                 let timeout = replica.request_timeout().unwrap_or(THROTTLE_TIMEOUT);
@@ -232,38 +245,74 @@ pub(crate) fn read_pinned(
     })
 }
 
-/// What decides expiry on a cut that is read more than once.
-#[derive(Clone, Copy)]
-pub(crate) enum ExpiryClock {
-    /// The ordered time of the cut.
-    Ordered,
-    /// See [`uses_local_clock`].
-    Local,
+/// Runs a read on a restore point, on a blocking thread.
+pub(crate) fn read_point(context: &ThreadContext, point: Arc<Point>, plan: Plan, shape: Shape) -> Operation {
+    let permits = Arc::clone(&context.server.range_reads);
+    Box::pin(async move {
+        let permit = permits.acquire_owned().await;
+        let read = run_blocking(move || {
+            let (_permit, time) = (permit, ReadTime { now_ms: point.time_ms(), settled_ms: point.time_ms() });
+            // A backup has another seed.
+            let reply = point.read(|cut| cut.read_large(&cut.store().plan(plan.into_command()), time))?;
+            Ok(reply.expect("no expiry is uncertain at a settled time"))
+        });
+        match read.await {
+            Ok(result) => OperationResult::LocalRead(result, shape),
+            Err(error) => OperationResult::Frame(Frame::error(format!("ERR the read failed: {error}"))),
+        }
+    })
 }
 
-/// Advances the ordered time if it decides expiry, so that a later cut includes no keys that have expired. The error is
-/// the reply.
-pub(crate) async fn settle_time(context: &ThreadContext, is_stale: bool) -> Result<ExpiryClock, OperationResult> {
-    if uses_local_clock(&context.server.replica, is_stale) {
-        return Ok(ExpiryClock::Local);
+/// Which state a read pins, if it reads that more than once.
+#[derive(Clone)]
+pub(crate) enum Source {
+    /// The present, which includes every acknowledged write unless it may be stale.
+    Present {
+        is_stale: bool,
+    },
+    Past(Arc<Point>),
+}
+
+/// A [`Source`] whose time has been settled.
+pub(crate) struct Settled {
+    source: Source,
+    /// See [`uses_local_clock`]. Otherwise the time of the cut decides expiry.
+    uses_local_clock: bool,
+}
+
+impl Source {
+    pub(crate) fn of(tense: &Tense, is_stale: bool) -> Source {
+        tense.point().map_or(Source::Present { is_stale }, Source::Past)
     }
-    context.proxy.advance_time().await.map(|()| ExpiryClock::Ordered).map_err(OperationResult::Refused)
+
+    /// Advances the ordered time if it decides expiry, so that a later cut includes no keys that have expired. The error
+    /// is the reply.
+    pub(crate) async fn settle(self, context: &ThreadContext) -> Result<Settled, OperationResult> {
+        let uses_local_clock = match self {
+            Source::Present { is_stale } => uses_local_clock(&context.server.replica, is_stale),
+            Source::Past(_) => true,
+        };
+        if !uses_local_clock {
+            context.proxy.advance_time().await.map_err(OperationResult::Refused)?;
+        }
+        Ok(Settled { source: self, uses_local_clock })
+    }
 }
 
-/// Like [`pin`], after [`settle_time`]. Also returns the time at which to evaluate expiry, in milliseconds since the
-/// Unix epoch. The error is the reply.
-pub(crate) async fn pin_with_time(
-    replica: &Arc<Replica>,
-    is_stale: bool,
-    clock: ExpiryClock,
-) -> Result<(PinnedCut, u64), OperationResult> {
-    let pinned = pin(Arc::clone(replica), Pinning::Everything, is_stale).await.map_err(|_| OperationResult::Close)?;
-    let cut = pinned.map_err(OperationResult::Refused)?;
-    let now_ms = match clock {
-        ExpiryClock::Ordered => cut.time_ms(),
-        ExpiryClock::Local => replica.read_time().now_ms.max(cut.time_ms()),
-    };
-    Ok((cut, now_ms))
+impl Settled {
+    /// Pins the state. Also returns the time at which to evaluate expiry, in milliseconds since the Unix epoch. The error
+    /// is the reply.
+    pub(crate) async fn pin(&self, replica: &Arc<Replica>) -> Result<(State, u64), OperationResult> {
+        let is_stale = match &self.source {
+            Source::Present { is_stale } => *is_stale,
+            Source::Past(point) => return Ok((State::Past(Arc::clone(point)), point.time_ms())),
+        };
+        let pinned =
+            pin(Arc::clone(replica), Pinning::Everything, is_stale).await.map_err(|_| OperationResult::Close)?;
+        let cut = pinned.map_err(OperationResult::Refused)?;
+        let now_ms = cut.time_ms().max(if self.uses_local_clock { replica.read_time().now_ms } else { 0 });
+        Ok((State::Present(Box::new(cut)), now_ms))
+    }
 }
 
 /// Reads keys through the replicated log, or from a pinned cut if the reply is too long for that.

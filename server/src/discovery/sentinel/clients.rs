@@ -42,6 +42,9 @@ pub(crate) enum Inquiry {
         id: u64,
         prefixes: Vec<Bytes>,
     },
+    /// The only one that is not about clients. It is answered with the peer's number and its restore points, without the
+    /// keys that each change has deleted. Since version 10.
+    Points,
 }
 
 /// The answer to an [`Inquiry`]. The fields that it does not concern are empty.
@@ -84,7 +87,13 @@ impl MasterClients<'_> {
     /// Carries out the encoded inquiry of a peer, and returns the encoded findings.
     pub(crate) fn answer(&self, inquiry: &[u8]) -> Bytes {
         let mut findings = Findings::default();
-        match postcard::from_bytes(inquiry).ok().filter(|_| self.clients.serves_master()) {
+        match postcard::from_bytes(inquiry).ok() {
+            Some(Inquiry::Points) => {
+                let mut points = self.replica.engine().archive().points().list();
+                points.iter_mut().flat_map(|it| it.changes.values_mut()).for_each(|change| change.deletes.clear());
+                return encode(&(self.replica.status().own, points));
+            }
+            _ if !self.clients.serves_master() => {}
             Some(Inquiry::List(filter)) => {
                 let lines = self.clients.of_master(&filter).into_iter().map(|client| client.describe());
                 findings.lines.extend(lines.scan(0, |len, line| {
@@ -124,7 +133,7 @@ impl MasterClients<'_> {
     }
 }
 
-fn encode(value: &impl Serialize) -> Bytes {
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     postcard::to_vec(value).expect("inquiries and findings have an encoding").into()
 }
 

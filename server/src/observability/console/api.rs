@@ -3,9 +3,9 @@
 use crate::context::ServerContext;
 use crate::discovery::shards::Shards;
 use crate::discovery::shards::overview::Overview;
-use crate::observability::queues::{self, Unreadable};
 use crate::observability::verdict::Verdict;
-use crate::observability::{info, vitals};
+use crate::observability::{info, queues, vitals};
+use crate::proxy::errors::{command_error_text, report_fault};
 use crate::statement::ShowTopic;
 use crate::util::blocking::run_blocking;
 use serde_json::{Value, json};
@@ -75,6 +75,9 @@ fn sharding(shards: &Shards) -> Value {
     json!({ "shards": all, "unassigned": problems.unassigned, "map_error": problems.map })
 }
 
+/// Why the queues cannot be shown.
+pub(super) struct Unreadable(pub(super) String);
+
 /// Reads this replica's state as it is, like a stale read, so that the page also shows the queues without a quorum.
 pub(super) async fn queues(server: &Arc<ServerContext>) -> Result<Value, Unreadable> {
     let (permit, replica) = (Arc::clone(&server.search_slices).acquire_owned().await, Arc::clone(&server.replica));
@@ -84,10 +87,12 @@ pub(super) async fn queues(server: &Arc<ServerContext>) -> Result<Value, Unreada
     let (sender, pinned) = oneshot::channel();
     replica.pin(skink_engine::engine::Pinning::Everything, move |cut| drop(sender.send(cut)));
     let cut = pinned.await.map_err(|_| Unreadable("this replica is stopping".into()))?;
+    cut.ownership().check_confirmed().map_err(|error| Unreadable(command_error_text(&error)))?;
     let server = Arc::clone(server);
     let rows = run_blocking(move || {
         let _permit = permit;
-        queues::rows(&server, &cut, replica.read_time().now_ms.max(cut.time_ms())).map(|rows| json!(rows))
+        let rows = queues::rows(&server, &cut, replica.read_time().now_ms.max(cut.time_ms()));
+        rows.map(|rows| json!(rows)).map_err(|fault| Unreadable(report_fault(&replica, &fault)))
     });
     rows.await.map_err(|error| Unreadable(error.to_string()))?
 }

@@ -24,7 +24,7 @@ mod config;
 mod process;
 
 use config::cli::Command;
-use skink_tools::{export, import, membership, slots, status, terminal, upgrade};
+use skink_tools::{export, import, membership, slots, status, terminal, undo, upgrade};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -56,6 +56,7 @@ fn main() -> ExitCode {
         Command::Restore(arguments) => terminal::report::exit_code(commands::restore::run(&arguments)),
         Command::Export(arguments) => terminal::report::exit_code(export::run(&arguments)),
         Command::Import(arguments) => terminal::report::exit_code(import::run(&arguments)),
+        Command::Undo(arguments) => terminal::report::exit_code(undo::run(&arguments)),
         Command::Status(arguments) => terminal::report::exit_code(status::run(&arguments)),
         Command::Replica(arguments) => terminal::report::exit_code(membership::run(&arguments)),
         Command::Upgrade(arguments) => terminal::report::exit_code(upgrade::run(&arguments)),

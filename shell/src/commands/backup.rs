@@ -11,12 +11,16 @@ mod set;
 use crate::config::cli::BackupArguments;
 use remote::Remote;
 use skink_engine::backup::repository::{self, Added, Repository};
+use skink_engine::command::restore_point::Cause;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::key::slot::SlotSet;
+use skink_engine::position::Instance;
 use skink_tools::client::deployment::{self, ShardLink};
 use skink_tools::client::info::Info;
-use skink_tools::client::{Access, AccessError, Client, ClientError, Connector, ErrorCode, GenericError};
+use skink_tools::client::points::{self, PointError};
+use skink_tools::client::show::{PointRow, ShowError};
+use skink_tools::client::{Access, AccessError, Client, ClientError, Connector, ErrorCode, GenericError, Timeouts};
 use skink_tools::terminal::numbers::bytes;
 use skink_tools::terminal::progress::{self, Unit};
 use skink_tools::terminal::report;
@@ -141,7 +145,7 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitC
         Fetched::Cluster(added, keys) => (added, keys),
         Fetched::Shards(shards) => return set::back_up(repository, &shards, arguments, started),
     };
-    finish(repository, &added, keys, arguments, started)
+    finish(repository, &connector, (&added, keys), arguments, started)
 }
 
 /// Tries the servers in order, with a warning for each that fails before the last.
@@ -160,11 +164,28 @@ fn from_any<T>(
     from_other.map_or_else(|| attempt(last), Ok)
 }
 
-/// Reports a backup that was added, and prunes its repository.
+/// Returns the recent mass deletions of a cluster, each as the last instance before it and a description.
+fn recent_deletions(connector: &Connector) -> Result<Vec<(Instance, String)>, PointError> {
+    let describe = |row: PointRow| {
+        let is_deletion = Cause::named(row.cause.as_bytes()).is_some_and(Cause::is_deletion) && row.keys != Some(0);
+        Instance::new(row.point).filter(|_| is_deletion).map(|it| (it, format!("the {} at {}", row.cause, row.time)))
+    };
+    match points::of_cluster(&mut connector.connect(Timeouts::default())?) {
+        // Release 0.6.0 has no points, and a user may have been denied all statements.
+        Err(PointError::Show(ShowError::Refused(_, text)))
+            if matches!(ErrorCode::of(&text), ErrorCode::Syntax | ErrorCode::NoPerm) =>
+        {
+            Ok(Vec::new())
+        }
+        rows => Ok(rows?.into_iter().filter_map(describe).collect()),
+    }
+}
+
+/// Reports a backup of the cluster at `connector` with its number of keys, and prunes its repository.
 fn finish(
     repository: &Repository,
-    added: &Added,
-    keys: u64,
+    connector: &Connector,
+    (added, keys): (&Added, u64),
     arguments: &BackupArguments,
     started: Instant,
 ) -> Result<ExitCode, BackupError> {
@@ -182,7 +203,11 @@ fn finish(
         bytes(added.fetched_bytes),
         bytes(added.bytes)
     );
-    let pruned = arguments.keep.map(|keep| repository.prune(keep, &added.damage)).transpose();
+    let prune = |keep| {
+        let deletions = recent_deletions(connector).map_err(Fault::refused)?;
+        repository.prune(keep, &added.damage, &deletions)
+    };
+    let pruned = arguments.keep.map(prune).transpose();
     for pruned in pruned.iter().flatten() {
         text.extend(pruned.removed.iter().map(|folder| format!("removed {}\n", folder.display())));
         pruned.spared.iter().for_each(|(folder, why)| report::warn(&format!("keeping {}: {why}", folder.display())));

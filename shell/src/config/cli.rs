@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_replication::restore::Target;
 use skink_tools::arguments::{
-    ExportArguments, ImportArguments, ReplicaArguments, ShellArguments, SlotsArguments, StatusArguments,
+    ExportArguments, ImportArguments, ReplicaArguments, ShellArguments, SlotsArguments, StatusArguments, UndoArguments,
     UpgradeArguments,
 };
 use skink_tools::client::{AccessArguments, DEFAULT_ADDRESS, ServerList};
@@ -52,6 +52,10 @@ pub enum Command {
     Serve(Box<ServeArguments>),
     /// Run statements and Redis commands, interactively or from a script.
     Shell(ShellArguments),
+    /// Bring back the keys of a wrong FLUSHALL, DELETE, UPDATE or import, while the cluster serves.
+    ///
+    /// It reads them from a restore point, shows what it would restore, and asks. It is safe to interrupt and to repeat.
+    Undo(UndoArguments),
     /// Verify every checksum in a data directory or backup.
     Verify(VerifyArguments),
     /// Inspect the contents of a data directory.

@@ -139,6 +139,9 @@ pub struct Settings {
     /// Keep this much history, such as 24h or 7d, for skink restore --until; backups include it [default: off]
     #[arg(long, value_name = "DURATION")]
     pub retention: Option<Retention>,
+    /// Keep the data from before mass changes, and from each hour, for a day; off also removes what is kept [default: on]
+    #[arg(long, value_name = "STATE")]
+    pub restore_points: Option<Switch>,
     /// Algorithm that finds non-conflicting commands to execute in parallel [default: table]
     #[arg(long, value_name = "NAME")]
     pub parallelizer: Option<Parallelizer>,
@@ -211,6 +214,14 @@ pub enum Parallelizer {
     Graph,
     /// No parallel execution.
     Sequential,
+}
+
+/// Whether a feature is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Switch {
+    On,
+    Off,
 }
 
 /// What a recovering replica must do before it answers clients.
@@ -325,6 +336,7 @@ impl Settings {
             redeliver,
             checkpoint_seconds,
             retention,
+            restore_points,
             parallelizer,
             bitmap_bits,
             workers,
@@ -365,6 +377,7 @@ impl Settings {
             redeliver: redeliver.or(other.redeliver),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
             retention: retention.or(other.retention),
+            restore_points: restore_points.or(other.restore_points),
             parallelizer: parallelizer.or(other.parallelizer),
             bitmap_bits: bitmap_bits.or(other.bitmap_bits),
             workers: workers.or(other.workers),

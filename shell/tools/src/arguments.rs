@@ -13,7 +13,7 @@ use std::path::PathBuf;
 /// Arguments of `skink shell`.
 #[derive(Debug, Args)]
 pub struct ShellArguments {
-    /// Start a private server on this data directory for the duration of the shell.
+    /// Start a private server on this data directory for the duration of the shell, or read this backup.
     #[arg(long, value_name = "DIR", conflicts_with = "connect")]
     pub data: Option<PathBuf>,
     /// Create a database in the --data directory if it holds none.
@@ -62,6 +62,9 @@ pub struct ExportArguments {
     /// Export only the shard with this name [default: all shards]
     #[arg(long, value_name = "NAME")]
     pub shard: Option<String>,
+    /// Export a restore point instead of the present: its number or name, or last for that of the last mass change
+    #[arg(long, value_name = "POINT")]
+    pub at: Option<String>,
     /// The servers, and how to authenticate.
     #[command(flatten)]
     pub connection: ConnectArguments,
@@ -170,6 +173,38 @@ pub enum Existing {
     Keep,
     /// Overwrite the key's value and expiry.
     Replace,
+}
+
+/// Arguments of `skink undo`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  skink undo                            Undo the last FLUSHALL, DELETE, UPDATE or import
+  skink undo 5120                       Undo all changes that share restore point 5120
+  skink undo nightly --match 'user:*'   Bring back the users that were deleted since that point
+
+skink shell -c 'SHOW RESTORE POINTS' lists the points.")]
+pub struct UndoArguments {
+    /// The number or name of a restore point [default: only the last mass change]
+    #[arg(value_name = "POINT")]
+    pub point: Option<String>,
+    /// Restore only the keys that match this pattern, such as 'user:*'. Can be repeated. It is required for an hourly or
+    /// a named point
+    #[arg(long = "match", value_name = "PATTERN")]
+    pub matches: Vec<String>,
+    /// Also restore the keys that have been written since, except those of job queues.
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Replace this job queue although it has been used since; its newer jobs are deleted. Stop its clients first. Can be
+    /// repeated
+    #[arg(long, value_name = "NAME")]
+    pub replace_queue: Vec<String>,
+    /// Do not ask.
+    #[arg(long, short)]
+    pub yes: bool,
+    /// The servers, and how to authenticate.
+    #[command(flatten)]
+    pub connection: ConnectArguments,
 }
 
 /// Arguments of `skink upgrade`.

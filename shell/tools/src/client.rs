@@ -14,7 +14,9 @@ mod error_reply;
 pub mod info;
 pub(crate) mod merge;
 mod pager;
+pub mod points;
 mod read_ahead;
+mod recorder;
 pub mod recovery;
 mod reply;
 pub mod secret;
@@ -32,6 +34,7 @@ pub use error::ClientError;
 pub use error_reply::{ErrorCode, GenericError, is_transient_for_slots, without_code};
 pub use pager::Pager;
 pub use read_ahead::ReadAhead;
+pub use recorder::Recorder;
 pub use reply::Reply;
 pub use servers::{RedisUrl, ServerList, parse_database};
 
@@ -108,7 +111,7 @@ impl Client {
         let greeting = client.greet(&access.hello_request())?;
         let cluster_mode = (Reply::Bulk("mode".into()), Reply::Bulk("cluster".into()));
         client.is_cluster = matches!(&greeting, Reply::Map(fields) if fields.contains(&cluster_mode));
-        match greeting {
+        let client = match greeting {
             Reply::Error(text)
                 if !access.has_password()
                     && matches!(ErrorCode::of(&text), ErrorCode::NoAuth | ErrorCode::WrongPass) =>
@@ -130,6 +133,16 @@ impl Client {
                     Err(ClientError::Refused { address: client.address, text })
                 }
             },
+        };
+        client?.enter_past(access)
+    }
+
+    /// Makes a new connection read the restore point of `access`, if it has one.
+    fn enter_past(mut self, access: &Access) -> Result<Client, ClientError> {
+        let Some(past) = &access.past else { return Ok(self) };
+        match self.greet(&past.request())? {
+            Reply::Error(text) => Err(ClientError::Refused { address: self.address, text }),
+            _ => Ok(self),
         }
     }
 

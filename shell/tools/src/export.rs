@@ -3,11 +3,12 @@
 
 mod deliveries;
 mod output;
-mod source;
+pub(crate) mod source;
 
 use crate::arguments::ExportArguments;
 use crate::client::all_shards::ShardError;
 use crate::client::merge::Merge;
+use crate::client::points::{Past, PointError};
 use crate::client::{AccessError, ClientError};
 use crate::dump::pages::PageError;
 use crate::dump::{Format, Record, Value, Writer};
@@ -32,6 +33,9 @@ pub enum ExportError {
     /// The password or certificates cannot be loaded.
     #[error(transparent)]
     Access(#[from] AccessError),
+    /// `--at` names no restore point.
+    #[error(transparent)]
+    Point(#[from] PointError),
     /// There is no connection to the server.
     #[error(transparent)]
     Connect(ClientError),
@@ -134,7 +138,13 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
     let name = path.map_or_else(|| "stdout".into(), |path| path.display().to_string());
     let unwritable = |source| ExportError::Output { name: name.clone(), source };
 
-    let connector = arguments.connection.connector()?;
+    let mut connector = arguments.connection.connector()?;
+    if let Some(wanted) = &arguments.at {
+        let past = Past::find(&connector, None, wanted)?;
+        report::note(&format!("exporting {}", past.describe()));
+        past.warning().iter().for_each(|warning| report::warn(warning));
+        connector = connector.at(Some(past));
+    }
     let output = Output::open(path).map_err(unwritable)?;
     let is_terminal = output.file().is_terminal();
     if is_terminal && format == Format::Resp {
@@ -204,7 +214,7 @@ impl Keys<'_> {
                 let (key, jobs) = list.remove_entry();
                 self.add(&key, None, Some(jobs), |_| Ok(()))?;
             }
-            let Some((shard, Row { key, value, expires_at_ms })) = next else { return Ok(()) };
+            let Some((shard, Row { key, value, expires_at_ms, .. })) = next else { return Ok(()) };
             let mut jobs = open.remove(&key);
             let is_list = || matches!(&value, Stored::Collection(it, _) if it.value_type == ValueType::List);
             self.tally.dropped += jobs.take_if(|_| !is_list()).map_or(0, |jobs| jobs.count());

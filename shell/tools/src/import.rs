@@ -9,7 +9,7 @@
 mod abilities;
 mod assessment;
 mod dumped;
-mod filter;
+pub(crate) mod filter;
 mod follow;
 mod gaps;
 mod hazards;
@@ -21,6 +21,7 @@ mod notifications;
 mod redirect;
 mod redis_folder;
 mod replica;
+pub(crate) mod rewriter;
 mod routed;
 mod sentinel;
 mod source;
@@ -46,9 +47,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use target::{Batch, Target, TargetError};
+use target::{Batch, Target};
 use thiserror::Error;
 use writes::{Totals, Writes};
+
+pub use target::TargetError;
+pub(crate) use writes::is_staging_key;
 
 /// Maximum number of records in a batch. Their writes share WAL syncs.
 const BATCH_RECORDS: usize = 2000;
@@ -198,6 +202,9 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     let (size, libraries) = check(&mut decoder, first_pass, input.size(), &mut targets, existing).map_err(rejected)?;
     refuse(Vec::from_iter(decoder.tally.gap()))?;
     let second_pass = input.second_pass(size).map_err(unreadable)?;
+    if existing == Existing::Replace {
+        target::begin_change(&mut targets).map_err(|error| rejected(error.into()))?;
+    }
     let totals = write(&mut decoder, second_pass, size, &libraries, &mut targets, existing)?;
 
     if let Syntax::Rdb(reader) = &decoder.syntax

@@ -4,7 +4,7 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`status`] | `skink status` |
+//! | [`status`], [`undo`] | `skink status` and `skink undo` |
 //! | [`export`], [`import`], [`membership`], [`slots`], [`upgrade`] | The other subcommands |
 //! | [`repl`] | The interactive shell |
 //! | [`arguments`] | Their command lines |
@@ -22,4 +22,5 @@ pub mod repl;
 pub mod slots;
 pub mod status;
 pub mod terminal;
+pub mod undo;
 pub mod upgrade;

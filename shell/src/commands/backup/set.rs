@@ -53,8 +53,8 @@ pub(super) fn back_up(
     repositories.iter().zip(&staged).try_for_each(|(repository, (added, _))| repository.commit(added))?;
     root.set_shard_names(shards.iter().map(|shard| shard.name.as_str()))?;
     let mut written = Vec::new();
-    for (repository, (added, keys)) in repositories.iter().zip(&staged) {
-        written.push(finish(repository, added, *keys, arguments, started)?);
+    for ((repository, shard), (added, keys)) in repositories.iter().zip(shards).zip(&staged) {
+        written.push(finish(repository, &shard.connector, (added, *keys), arguments, started)?);
     }
     written.push(report::output("the set is complete: exactly one shard owns each slot\n"));
     Ok(written.into_iter().find(|code| *code != ExitCode::SUCCESS).unwrap_or(ExitCode::SUCCESS))

@@ -5,7 +5,7 @@
 
 use super::file::FileError;
 use super::value::ListenAddress;
-use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings};
+use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings, Switch};
 use skink_protocol::address::PeerAddress;
 use skink_replication::constants::timeouts::DEFAULT_REQUEST_TIMEOUT;
 use skink_replication::parallelizer::{DEFAULT_BITMAP_BITS, Kind};
@@ -285,6 +285,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
         config.replica.checkpoint_interval = Duration::from_secs(u64::from(seconds.get()));
     }
     config.replica.retention = settings.retention.and_then(|retention| retention.get());
+    config.replica.has_restore_points = settings.restore_points != Some(Switch::Off);
     if let Some(threads) = settings.io_threads {
         config.io_threads = threads.get() as usize;
     }

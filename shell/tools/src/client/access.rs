@@ -1,5 +1,6 @@
 //! Client authentication and verification of the server's TLS certificate.
 
+use super::points::Past;
 use super::servers::Endpoint;
 use crate::client::secret::{self, SecretError};
 use clap::Args;
@@ -72,6 +73,8 @@ pub struct Access {
     password: Option<Arc<secret::Line>>,
     pub(super) encryption: Option<Arc<ClientConfig>>,
     pub(super) database: Space,
+    /// The restore point to read, if not the present.
+    pub(super) past: Option<Arc<Past>>,
 }
 
 impl Access {
@@ -88,7 +91,13 @@ impl Access {
         let needs_tls = server.needs_tls || arguments.tls_ca.is_some() || arguments.tls_cert.is_some();
         let encryption = needs_tls.then(|| trust(arguments)).transpose()?;
         let database = server.database.unwrap_or_default();
-        Ok(Access { user, password: password.map(Arc::new), encryption: encryption.map(Arc::new), database })
+        Ok(Access {
+            user,
+            password: password.map(Arc::new),
+            encryption: encryption.map(Arc::new),
+            database,
+            past: None,
+        })
     }
 
     pub(super) fn log_in(&mut self, user: &[u8], password: &[u8]) {

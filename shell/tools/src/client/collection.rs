@@ -4,6 +4,7 @@ use super::Reply;
 use skink_commands::key::{ElementShape, ValueType};
 
 /// What a row of a statement or an export has in place of a string value.
+#[derive(Clone)]
 pub struct Collection {
     /// The type.
     pub value_type: ValueType,

@@ -1,8 +1,10 @@
 //! Connects to the first server of a list that answers.
 
+use super::points::Past;
 use super::{Access, AccessArguments, AccessError, Client, ClientError, DEFAULT_ADDRESS, Reply, ServerList, Timeouts};
 use clap::Args;
 use skink_commands::key::Space;
+use std::sync::Arc;
 
 /// The options with which the client subcommands reach a server.
 #[derive(Debug, Clone, Args)]
@@ -75,6 +77,22 @@ impl Connector {
     /// Makes all later connections select `database`.
     pub fn select(&mut self, database: Space) {
         self.0.iter_mut().for_each(|(_, access)| access.database = database);
+    }
+
+    /// Returns the restore point that new connections read, unless they read the present.
+    pub fn past(&self) -> Option<&Past> {
+        self.0.first().and_then(|(_, access)| access.past.as_deref())
+    }
+
+    /// Returns the same servers for reading a restore point, or the present.
+    pub fn at(&self, past: Option<Past>) -> Connector {
+        let past = past.map(Arc::new);
+        let at = |(address, access): &(String, Access)| {
+            let mut access = access.clone();
+            access.past.clone_from(&past);
+            (address.clone(), access)
+        };
+        Connector(self.0.iter().map(at).collect())
     }
 
     /// Connects to the first server that accepts this client, with a warning for each hung one before it.

@@ -1,6 +1,6 @@
 //! Runs `SHOW`, and reads its reply into the types that the server wrote it from.
 
-pub use skink_protocol::statement::show::{AlarmRow, QueueRow, ReplicaRow, RestorableRow, Vitals};
+pub use skink_protocol::statement::show::{AlarmRow, PointRow, QueueRow, ReplicaRow, RestorableRow, Vitals};
 
 use crate::client::{Client, ClientError, Reply};
 use crate::terminal::sanitize::sanitize;

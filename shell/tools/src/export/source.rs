@@ -1,7 +1,7 @@
 //! The pinned states that an export reads: one of each shard, or of the cluster if it is not sharded.
 
 use super::ExportError;
-use crate::client::all_shards::{self, Answer, Link, ShardError};
+use crate::client::all_shards::{self, Answer, Link, ShardError, take_snapshot};
 use crate::client::info::Info;
 use crate::client::merge::MAX_IDLE;
 use crate::client::shards::Coverage;
@@ -18,10 +18,12 @@ use std::time::Instant;
 pub struct Row {
     pub key: Vec<u8>,
     pub value: Stored,
+    pub revision: u64,
     pub expires_at_ms: Option<u64>,
 }
 
 /// What a row has of a value.
+#[derive(Clone)]
 pub enum Stored {
     String(Vec<u8>),
     /// With the expiries of a hash's fields, or all of a stream, unless those details are null.
@@ -40,12 +42,25 @@ pub struct Source {
 impl Source {
     /// Pins a state of every shard, or only of the one with this name.
     pub fn pin(connector: &Connector, only: Option<&str>) -> Result<Source, ExportError> {
-        let shards = match only {
+        if only.is_none() && connector.past().is_some() {
+            // Slots may have moved since, and only a snapshot tells those of a restore point.
+            all_shards::ask(connector, None, &mut |link| Ok((take_snapshot(&mut link.client)?, ())))?;
+        }
+        Ok(Source::of(match only {
             None => all_shards::ask(connector, None, &mut |link| link.with_slots(begin))?,
             Some(name) => vec![pin_one(connector, name)?],
-        };
+        }))
+    }
+
+    /// Pins a state of each of these shards, whichever slots they have.
+    pub fn pin_each(shards: &[Connector]) -> Result<Source, ExportError> {
+        let pin = |shard| all_shards::ask_one(shard, None, &mut |link| Ok((SlotSet::default(), begin(link)?)));
+        Ok(Source::of(shards.iter().map(pin).collect::<Result<_, _>>()?))
+    }
+
+    fn of(shards: Vec<Answer<Vec<u64>>>) -> Source {
         let read_ahead = shards.iter().map(|_| ReadAhead::default()).collect();
-        Ok(Source { shards, read_ahead, refreshed: Instant::now() })
+        Source { shards, read_ahead, refreshed: Instant::now() }
     }
 
     pub fn shard_count(&self) -> usize {
@@ -208,7 +223,7 @@ fn begin(link: &mut Link) -> Result<Vec<u64>, ShardError> {
 fn decode_row(row: Reply) -> Option<Row> {
     let Reply::Array(mut fields) = row else { return None };
     let details = if fields.len() == 5 { fields.pop()? } else { Reply::Null };
-    let Ok([Reply::Bulk(key), value, _revision, expiry]) = <[Reply; 4]>::try_from(fields) else {
+    let Ok([Reply::Bulk(key), value, revision, expiry]) = <[Reply; 4]>::try_from(fields) else {
         return None;
     };
     let expires_at_ms = match expiry {
@@ -220,5 +235,5 @@ fn decode_row(row: Reply) -> Option<Row> {
         Reply::Bulk(string) => Stored::String(string),
         other => Stored::Collection(Collection::of(other)?, details),
     };
-    Some(Row { key, value, expires_at_ms })
+    Some(Row { key, value, revision: revision.number()?, expires_at_ms })
 }

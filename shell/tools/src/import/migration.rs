@@ -175,6 +175,9 @@ pub fn run(url: &RedisUrl, arguments: &ImportArguments) -> Result<String, Migrat
     let replaces = arguments.migration.replace;
     let mut migration = Migration::open(url, arguments).map_err(MigrationError::Rejected)?;
     migration.prepare(replaces).map_err(MigrationError::Rejected)?;
+    if replaces {
+        target::begin_change(&mut migration.targets).map_err(|error| MigrationError::Rejected(error.into()))?;
+    }
     let shared = match (migration.run(replaces), check_slots(&mut migration.sources)) {
         // Keys that move look like a writer, or are redirected.
         (_, Err(failure @ Failure::Resharding)) | (Err(failure), _) | (_, Err(failure)) => return Err(failure.into()),

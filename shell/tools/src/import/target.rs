@@ -9,9 +9,10 @@ use super::routed::Routed;
 use super::writes::{Server, Writes};
 use crate::arguments::Existing;
 use crate::client::shards::{self, Coverage, ListError};
-use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
+use crate::client::{Client, ClientError, Connector, ErrorCode, Recorder, Reply, Timeouts};
 use crate::dump::{Place, Record, Request};
 use skink_commands::command::DEFAULT_MAX_VALUE_LEN;
+use skink_commands::command::restore_point::Cause;
 use skink_commands::key::Space;
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -81,6 +82,8 @@ pub struct Target {
     clock: (u64, Instant),
     timeouts: Timeouts,
     sent: Sent,
+    /// Set if the keys that are written must be recorded for `skink undo`.
+    recorder: Option<Recorder>,
 }
 
 /// What an import has sent to its destination.
@@ -120,8 +123,19 @@ impl Target {
         let reply = connector.read(&mut client, &[b"TIME"])?;
         let now_ms = reply.time_ms().ok_or_else(|| refused("TIME", reply))?;
         let (clock, timeouts, sent) = ((now_ms, Instant::now()), Timeouts::default(), Sent::default());
-        let (others, allows_restore) = (BTreeMap::new(), None);
-        Ok(Target { connector, client, others, is_shard, max_value_len, allows_restore, clock, timeouts, sent })
+        let (others, allows_restore, recorder) = (BTreeMap::new(), None, None);
+        Ok(Target {
+            connector,
+            client,
+            others,
+            is_shard,
+            max_value_len,
+            allows_restore,
+            clock,
+            timeouts,
+            sent,
+            recorder,
+        })
     }
 
     /// Changes the timeouts, also for a connection to the next server.
@@ -204,9 +218,14 @@ impl Target {
         let (now_ms, before) = (self.now_ms(), writes.totals.commands);
         let client = Redirecting { client: &mut self.client, connector: &self.connector, others: &mut self.others };
         let mut server = Server { client, now_ms, allows_restore: &mut self.allows_restore };
+        writes.revisions = self.recorder.as_ref().map(|_| Vec::new());
         let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut server, *place, record));
         let result = added.and_then(|()| writes.flush(&mut server.client));
         self.sent.writes += writes.totals.commands - before;
+        if let Some((recorder, written)) = self.recorder.as_mut().zip(writes.revisions.take()) {
+            written.iter().for_each(|(key, revision)| recorder.add(self.connector.database(), key, *revision));
+            recorder.flush();
+        }
         result
     }
 
@@ -247,6 +266,14 @@ fn connect_to_shard(connector: &Connector) -> Result<Client, String> {
         });
     }
     result
+}
+
+/// Takes a restore point in each shard, before an import that overwrites keys.
+pub fn begin_change(targets: &mut Routed<Target>) -> Result<(), TargetError> {
+    for target in targets.all() {
+        target.recorder = Recorder::begin(&target.connector, Cause::Import, None)?;
+    }
+    Ok(())
 }
 
 /// Returns the longest value that all shards accept, in bytes.

@@ -16,6 +16,10 @@
 //! `owner` is a random expiry time that marks the staging key as this import's. Any other reply to `PEXPIRETIME` shows
 //! that the key has expired, was deleted, or was written by another import, including late by one whose server failed.
 //! The staging key's name follows from the final one, so the first `DEL` removes what an interrupted import has left.
+//!
+//! The write that ends a key can share a transaction with two more commands. A *guard* before it deletes the key if it
+//! has a certain revision, so that a write which keeps existing keys replaces only that version. `RESTOREPOINT REVISION`
+//! after it tells the new revision.
 
 use super::keyspace::groups;
 use super::redirect::Redirecting;
@@ -74,6 +78,15 @@ enum Meaning {
     Owner(u64),
     /// The replies of a transaction that ends with the commands of [`Writes::publish`].
     Published,
+    /// Whether a guard by itself has deleted its key.
+    Deleted,
+}
+
+/// The key that a request ends, and which other commands share its transaction.
+struct Ending {
+    key: Vec<u8>,
+    has_guard: bool,
+    has_revision: bool,
 }
 
 /// The server that gets the writes.
@@ -104,6 +117,14 @@ pub struct Writes {
     existing: Existing,
     /// The unsent requests, each with the meaning of its reply and the position of its record in the input.
     queue: Vec<(Request, Meaning, Place)>,
+    /// The endings by the index of their request, if any of the next three fields is in use.
+    endings: BTreeMap<usize, Ending>,
+    /// The revisions that the next write of these keys may replace.
+    pub guards: BTreeMap<Vec<u8>, u64>,
+    /// If set, it collects the written keys with their new revisions.
+    pub revisions: Option<Vec<(Vec<u8>, u64)>>,
+    /// If set, it collects the keys that were left unchanged.
+    pub kept_keys: Option<Vec<Vec<u8>>>,
     /// The unfinished collections by database and key.
     unfinished: BTreeMap<(Space, Vec<u8>), Unfinished>,
     /// Whether to stage small collections too, which removes any staging key that an earlier attempt has left.
@@ -116,6 +137,10 @@ impl Writes {
         Writes {
             existing,
             queue: Vec::new(),
+            endings: BTreeMap::new(),
+            guards: BTreeMap::new(),
+            revisions: None,
+            kept_keys: None,
             unfinished: BTreeMap::new(),
             stages_all: false,
             totals: Totals::default(),
@@ -137,7 +162,7 @@ impl Writes {
                 if self.existing != Existing::Replace {
                     request.push("NX".into());
                 }
-                self.queue.push((request, Meaning::Whole, place));
+                self.end_key(&record.key, vec![request], Meaning::Whole, place);
             }
             Value::Library(_) => unreachable!("libraries are not written in batches"),
             Value::Part(part) => return self.add_part(server, place, record, part),
@@ -200,12 +225,13 @@ impl Writes {
         request.extend(record.expires_at_ms.map(|_| "ABSTTL".into()));
         request.extend((self.existing == Existing::Replace).then(|| "REPLACE".into()));
         if server.allows_restore.is_some() {
-            self.queue.push((request, Meaning::Whole, place));
+            self.end_key(&record.key, vec![request], Meaning::Whole, place);
             return Ok(true);
         }
         // The first one goes alone, so that it can still be staged in the order of the input.
         self.flush(&mut server.client)?;
-        self.queue.push((request, Meaning::Whole, place));
+        let guard = self.guards.get(&record.key).map(|revision| (record.key.clone(), *revision));
+        self.end_key(&record.key, vec![request], Meaning::Whole, place);
         let is_allowed = match self.flush(&mut server.client) {
             Err(TargetError::Refused { reply: Reply::Error(text), .. })
                 if ErrorCode::of(&text) == ErrorCode::NoPerm =>
@@ -216,6 +242,7 @@ impl Writes {
         };
         // A server does not count a command that it denies.
         self.totals.commands -= u64::from(!is_allowed);
+        self.guards.extend(guard.filter(|_| !is_allowed));
         Ok(*server.allows_restore.insert(is_allowed))
     }
 
@@ -285,7 +312,27 @@ impl Writes {
         });
         let rename = if self.existing == Existing::Replace { "RENAME" } else { "RENAMENX" };
         requests.extend([owned(&[rename.as_bytes(), staging, &record.key]), owned(&[b"DEL", staging])]);
-        self.transaction(requests, Meaning::Published, place);
+        self.end_key(&record.key, requests, Meaning::Published, place);
+    }
+
+    /// Adds the deletion of a key, if it still has this revision.
+    pub fn add_deletion(&mut self, key: &[u8], revision: u64) {
+        self.end_key(key, vec![guard(key, revision)], Meaning::Deleted, Place::NONE);
+    }
+
+    /// Adds the last requests of a key, with its guard and the question for its revision, as one request or transaction.
+    fn end_key(&mut self, key: &[u8], mut requests: Vec<Request>, meaning: Meaning, place: Place) {
+        let (revision, has_revision) = (self.guards.remove(key), self.revisions.is_some());
+        requests.splice(..0, revision.map(|revision| guard(key, revision)));
+        requests.extend(has_revision.then(|| owned(&[b"RESTOREPOINT", b"REVISION", key])));
+        match <[Request; 1]>::try_from(requests) {
+            Ok([request]) => self.queue.push((request, meaning, place)),
+            Err(requests) => self.transaction(requests, meaning, place),
+        }
+        if revision.is_some() || has_revision || self.kept_keys.is_some() {
+            self.endings
+                .insert(self.queue.len() - 1, Ending { key: key.into(), has_guard: revision.is_some(), has_revision });
+        }
     }
 
     fn transaction(&mut self, requests: Vec<Request>, meaning: Meaning, place: Place) {
@@ -296,13 +343,20 @@ impl Writes {
 
     /// Sends the requests, and waits until they are durable.
     pub fn flush(&mut self, client: &mut Redirecting<'_>) -> Result<(), TargetError> {
-        let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"WATCH" | b"PEXPIRETIME");
+        let is_write = |name: &[u8]| !matches!(name, b"MULTI" | b"WATCH" | b"PEXPIRETIME" | b"RESTOREPOINT");
         self.totals.commands += self.queue.iter().filter(|(request, ..)| is_write(&request[0])).count() as u64;
         let requests = self.queue.iter().map(|(request, ..)| request.iter().map(Vec::as_slice).collect());
-        for (reply, (_, meaning, place)) in
-            client.pipeline(&Vec::from_iter(requests))?.into_iter().zip(self.queue.drain(..))
-        {
-            let replies = reply.items().unwrap_or(std::slice::from_ref(&reply));
+        let (all, mut endings) = (client.pipeline(&Vec::from_iter(requests))?, std::mem::take(&mut self.endings));
+        for (index, (reply, (_, meaning, place))) in all.into_iter().zip(self.queue.drain(..)).enumerate() {
+            let (ending, kept) = (endings.remove(&index), self.totals.kept);
+            let mut replies = reply.items().unwrap_or(std::slice::from_ref(&reply));
+            if let (Some(Ending { key, has_guard, has_revision }), Some([_, .., last])) = (&ending, reply.items()) {
+                // The write that follows tells whether the guard has held.
+                replies = &replies[usize::from(*has_guard)..replies.len() - usize::from(*has_revision)];
+                if let (Some(revisions), Reply::Integer(revision)) = (&mut self.revisions, last) {
+                    revisions.push((key.clone(), revision.unsigned_abs()));
+                }
+            }
             match (meaning, replies) {
                 (Meaning::Owner(owner), [Reply::Integer(at_ms), ..]) if at_ms.unsigned_abs() != owner => {
                     return Err(TargetError::Disturbed { place });
@@ -318,6 +372,11 @@ impl Writes {
                 (Meaning::Whole, [Reply::Error(text)]) if ErrorCode::of(text) == ErrorCode::BusyKey => {
                     self.totals.keep(place);
                 }
+                (Meaning::Deleted, [Reply::Error(text)])
+                    if matches!(ErrorCode::of(text), ErrorCode::ConditionFailed | ErrorCode::NotFound) =>
+                {
+                    self.totals.keep(place);
+                }
                 _ if let Some(error) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) => {
                     return Err(refused(&format!("the write of {place}"), error.clone()));
                 }
@@ -325,12 +384,19 @@ impl Writes {
                 (Meaning::Whole, [Reply::Null]) | (Meaning::Published, [.., Reply::Integer(0), _]) => {
                     self.totals.keep(place);
                 }
-                (Meaning::Whole | Meaning::Published, _) => self.totals.written += 1,
+                (Meaning::Whole | Meaning::Published | Meaning::Deleted, _) => self.totals.written += 1,
                 (Meaning::Nothing | Meaning::Owner(_), _) => {}
+            }
+            if let Some(kept_keys) = self.kept_keys.as_mut().filter(|_| self.totals.kept > kept) {
+                kept_keys.extend(ending.map(|ending| ending.key));
             }
         }
         Ok(())
     }
+}
+
+fn guard(key: &[u8], revision: u64) -> Request {
+    owned(&[b"DELETE", key, b"IFREVISION", revision.to_string().as_bytes()])
 }
 
 /// Returns the name of a key's staging key. It starts with the key, so that a permission for a prefix covers it.

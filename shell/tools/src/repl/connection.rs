@@ -13,6 +13,7 @@ use super::redirect::{self, OtherShards};
 use super::scope::Scope;
 use super::selection::Selection;
 use super::transaction::{Admission, Transaction, is};
+use crate::client::points::Past;
 use crate::client::shards::Coverage;
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::terminal::report;
@@ -153,6 +154,25 @@ impl Connection {
         let mut connector = self.connector.clone();
         connector.select(self.database().unwrap_or(connector.database()));
         (connector, self.address.clone())
+    }
+
+    /// Returns the restore point that is read, unless that is the present.
+    pub fn past(&self) -> Option<&Past> {
+        self.connector.past()
+    }
+
+    /// Makes all later requests read a restore point, or the present. No transaction may be open.
+    ///
+    /// # Errors
+    /// Fails if no server has the point. Nothing has changed then.
+    pub fn read_at(&mut self, past: Option<Past>) -> Result<(), ShellError> {
+        let (connector, address) = (self.connector.at(past), self.address.clone());
+        let connect = connector.clone();
+        let client = cancellable(self.interrupt.as_ref(), move || connect.reconnect(&address, Timeouts::default()))??;
+        self.transaction.on_disconnect(b"");
+        (self.address, self.client, self.connector) = (client.address().into(), Some(client), connector);
+        self.disconnect_others();
+        Ok(())
     }
 
     /// Returns what cancels the requests of an interactive session.

@@ -33,6 +33,8 @@ enum Plan<'a> {
     Delete(&'a RangeQuery),
     /// Joins the tables of the shards.
     Show(ShowTopic),
+    /// Runs on each shard.
+    Each,
     /// It cannot, so it fails with this error unless the shell's shard has all slots.
     Impossible(&'static str),
 }
@@ -53,7 +55,10 @@ impl<'a> Plan<'a> {
                 _ if command.parts().iter().any(is_on_range) => Plan::Impossible(RANGE_IN_TRANSACTION),
                 _ => return None,
             },
-            Statement::Show(topic @ (ShowTopic::Replicas | ShowTopic::Alarms)) => Plan::Show(*topic),
+            Statement::Show(topic @ (ShowTopic::Replicas | ShowTopic::Alarms | ShowTopic::RestorePoints)) => {
+                Plan::Show(*topic)
+            }
+            Statement::CreatePoint(_) | Statement::ErasePoints => Plan::Each,
             Statement::Backup { .. } => Plan::Impossible(BACKUP_OF_ONE_SHARD),
             _ => return None,
         })
@@ -91,6 +96,7 @@ pub fn run(
         },
         Plan::Delete(query) => Ok(delete::run(connection, query)?),
         Plan::Show(topic) => return reports::show(connection, topic),
+        Plan::Each => return reports::run_on_each(connection, text),
         Plan::Impossible(error) => match own_slots(connection)? {
             Ok(slots) if slots == SlotSet::all() => return Ok(None),
             Ok(_) => Ok(Reply::Error(error.into())),

@@ -20,7 +20,7 @@
 //! The input is scanned in a single pass. The server validates the syntax.
 
 /// Words that statements start with.
-pub const STATEMENT_KEYWORDS: [&str; 19] = [
+pub const STATEMENT_KEYWORDS: [&str; 20] = [
     "BACKUP",
     "BEGIN",
     "CHECKPOINT",
@@ -30,6 +30,7 @@ pub const STATEMENT_KEYWORDS: [&str; 19] = [
     "CREATE",
     "DELETE",
     "DESCRIBE",
+    "ERASE",
     "EXPLAIN",
     "INCREMENT",
     "READ",

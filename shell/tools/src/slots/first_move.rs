@@ -46,7 +46,7 @@ impl FirstMove {
             split_queues.iter().for_each(|queue| report::note(&format!("  {queue}")));
         }
         let refusal = match (is_approved, io::stdin().is_terminal() && io::stderr().is_terminal()) {
-            (false, true) if !ask() => "the move was not confirmed",
+            (false, true) if !report::confirm("Continue?") => "the move was not confirmed",
             (false, false) if !split_queues.is_empty() => {
                 "the move would split job queues; put a hash tag in their key prefix, give them another cluster, or \
                  add --yes"
@@ -58,12 +58,6 @@ impl FirstMove {
         };
         Err(SlotsError::Refused(format!("nothing has changed: {refusal}")))
     }
-}
-
-fn ask() -> bool {
-    report::note("Continue? [y/N]");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
 }
 
 /// Returns the rows of `SHOW QUEUES`, unless the user may not see them.

@@ -44,6 +44,14 @@ pub fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{}", sanitize(line));
 }
 
+/// Asks a question on stderr, and returns whether the next line of stdin says yes.
+pub fn confirm(question: &str) -> bool {
+    note(&format!("{question} [y/N]"));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).is_ok()
+        && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
+}
+
 /// Prints a warning on stderr.
 pub fn warn(warning: &str) {
     use std::io::Write;

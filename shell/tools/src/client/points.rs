@@ -1,0 +1,159 @@
+//! Finds the restore point that a user has named, in every shard.
+//!
+//! Each shard numbers its own points. Those of other shards belong to the chosen one if they have the same cause, name
+//! and user, and were taken at about the same time.
+
+use super::deployment;
+use super::info::Info;
+use super::show::{self, PointRow, ShowError};
+use super::{Client, ClientError, Connector, Timeouts};
+use skink_commands::command::restore_point::Cause;
+use skink_protocol::statement::ShowTopic;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use thiserror::Error;
+
+/// The word for the point of the last mass change.
+pub const LAST: &str = "last";
+/// The most time between the points of two shards for one cause, and between their hourly points.
+const SAME_TIME: Duration = Duration::from_secs(60);
+const SAME_HOUR: Duration = Duration::from_hours(1);
+
+/// Why no point was found.
+#[derive(Debug, Error)]
+pub enum PointError {
+    /// A connection failed.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A server did not list its points.
+    #[error(transparent)]
+    Show(#[from] ShowError),
+    /// The user may not ask for the other shards.
+    #[error("this user needs the permission for INFO, to find all shards")]
+    Shards,
+    /// No point has this number or name.
+    #[error("there is no restore point {0}; SHOW RESTORE POINTS in skink shell lists those of the last 24 hours")]
+    Unknown(String),
+    /// No point is that of a mass change.
+    #[error("no restore point precedes a mass change; SHOW RESTORE POINTS in skink shell lists any others")]
+    NoChange,
+}
+
+/// A restore point of one or more shards.
+#[derive(Debug, Clone)]
+pub struct Past {
+    /// The row that the user has named.
+    pub row: PointRow,
+    /// The shards that have such a point.
+    pub shards: Vec<Holder>,
+    /// The names of the other shards.
+    pub others: Vec<String>,
+}
+
+/// A shard's part of a [`Past`].
+#[derive(Debug, Clone)]
+pub struct Holder {
+    /// The shard's name, unless the cluster is not sharded.
+    pub name: Option<String>,
+    /// Its servers, which read the present.
+    pub connector: Connector,
+    /// The number of its point.
+    pub point: String,
+}
+
+impl Past {
+    /// Finds a point by its number, its name, or [`LAST`]. `address` is the server to ask first.
+    ///
+    /// # Errors
+    /// Fails if there is no such point, or if a shard that has slots does not answer.
+    pub fn find(connector: &Connector, address: Option<&str>, wanted: &str) -> Result<Past, PointError> {
+        let (shards, is_last) = (of_shards(&connector.at(None), address)?, wanted.eq_ignore_ascii_case(LAST));
+        let is_wanted = |row: &&PointRow| match Cause::named(row.cause.as_bytes()) {
+            // A second flush by mistake must not hide the first.
+            Some(cause) if is_last => cause.is_mass_change() && !(cause.is_deletion() && row.keys == Some(0)),
+            _ => row.point.to_string() == wanted || row.name.as_deref() == Some(wanted),
+        };
+        let candidates = shards.iter().filter_map(|(_, _, rows)| rows.iter().find(is_wanted));
+        let missing = || if is_last { PointError::NoChange } else { PointError::Unknown(wanted.into()) };
+        let row = candidates.max_by_key(|row| time_of(row)).ok_or_else(missing)?.clone();
+        let distance =
+            |other: &PointRow| time_of(other).duration_since(time_of(&row)).unwrap_or_else(|it| it.duration());
+        let limit = if row.cause == Cause::Hourly.name() { SAME_HOUR } else { SAME_TIME };
+        let is_same = |other: &&PointRow| {
+            (&other.cause, &other.name, &other.user) == (&row.cause, &row.name, &row.user) && distance(other) < limit
+        };
+        let (mut holders, mut others) = (Vec::new(), Vec::new());
+        for (name, connector, rows) in shards {
+            match rows.iter().filter(is_same).min_by_key(|other| (distance(other), other.point != row.point)) {
+                Some(own) => holders.push(Holder { name, connector, point: own.point.to_string() }),
+                None => others.extend(name),
+            }
+        }
+        Ok(Past { row, shards: holders, others })
+    }
+
+    /// Returns the request with which a connection to any shard reads this point.
+    pub(super) fn request(&self) -> Vec<&[u8]> {
+        let mut request: Vec<&[u8]> = vec![b"RESTOREPOINT", b"READ"];
+        request.extend(self.shards.iter().any(|shard| shard.name.is_some()).then_some(&b"SHARDS"[..]));
+        request
+            .extend(self.shards.iter().flat_map(|shard| shard.name.iter().chain([&shard.point])).map(String::as_bytes));
+        request
+    }
+
+    /// Describes the point, and the change that it precedes.
+    pub fn describe(&self) -> String {
+        let PointRow { point, time, cause, name, user, .. } = &self.row;
+        let reason = match (name, Cause::named(cause.as_bytes())) {
+            (Some(name), _) => format!("named {name}"),
+            (None, Some(Cause::Hourly) | None) => cause.clone(),
+            (None, Some(_)) => format!("before {cause}"),
+        };
+        let by = user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
+        format!("restore point {point} of {time}, {reason}{by}")
+    }
+
+    /// Returns a warning if some shards show their present instead.
+    pub fn warning(&self) -> Option<String> {
+        let names = self.others.join(", ");
+        (!names.is_empty()).then(|| format!("these shards have no such point, and show their present keys: {names}"))
+    }
+}
+
+fn time_of(row: &PointRow) -> SystemTime {
+    humantime::parse_rfc3339(&row.time).unwrap_or(UNIX_EPOCH)
+}
+
+/// Returns the points of a server's cluster or shard, newest first.
+///
+/// # Errors
+/// Fails if the connection does, or the server refuses.
+pub fn of_cluster(client: &mut Client) -> Result<Vec<PointRow>, PointError> {
+    Ok(show::ask(client, ShowTopic::RestorePoints)?)
+}
+
+/// The name, the servers and the points of a shard.
+type Listed = (Option<String>, Connector, Vec<PointRow>);
+
+fn of_shards(connector: &Connector, address: Option<&str>) -> Result<Vec<Listed>, PointError> {
+    let mut client = match address {
+        Some(address) => connector.reconnect(address, Timeouts::default())?,
+        None => connector.connect(Timeouts::default())?,
+    };
+    let mut shards = Vec::new();
+    if client.is_cluster() {
+        let info = Info::of(&client.request(&[b"INFO", b"cluster"])?).ok_or(PointError::Shards)?;
+        shards = deployment::list(connector, client.address(), &info);
+    }
+    if shards.is_empty() {
+        return Ok(vec![(None, connector.clone(), of_cluster(&mut client)?)]);
+    }
+    let mut listed = Vec::new();
+    for shard in shards {
+        match shard.connector.connect(Timeouts::default()) {
+            // A shard without slots need not be running.
+            Err(_) if shard.slots.is_empty() => {}
+            client => listed.push((Some(shard.name), shard.connector, of_cluster(&mut client?)?)),
+        }
+    }
+    Ok(listed)
+}

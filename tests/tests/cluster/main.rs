@@ -93,6 +93,8 @@ mod stalls;
 #[cfg(feature = "second-tier")]
 mod tls;
 #[cfg(feature = "second-tier")]
+mod undo;
+#[cfg(feature = "second-tier")]
 mod upgrade;
 
 /// Options for a data directory with few, small files.

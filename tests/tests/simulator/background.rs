@@ -38,7 +38,7 @@ impl World {
         match (job, process.jobs.front_mut()) {
             // A later checkpoint supersedes this one, as in the real server.
             (Job::Checkpoint { cut, mut replies }, Some(Job::Checkpoint { cut: later, replies: waiting }))
-                if later.instance > cut.instance =>
+                if later.instance > cut.instance && !cut.is_point =>
             {
                 waiting.append(&mut replies);
                 process.engine.checkpoints().abandon(&cut);

@@ -124,4 +124,8 @@ impl Disk for UnsyncedDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.0.free_bytes(path)
     }
+
+    fn total_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.0.total_bytes(path)
+    }
 }

@@ -164,6 +164,9 @@ impl Machine {
         let tail = [None, Some(2), Some(4), Some(8)][((plan.seed + self.life) % 4) as usize];
         let (engine, opened) = Engine::open_at_tail(self.environment(plan), root(), plan.engine_options(), tail)?;
         engine.archive().set_retention(plan.retention);
+        if plan.disk_size.is_some() {
+            engine.archive().points().turn_on();
+        }
         // With so small a unit, storage falls behind and the leader throttles writes.
         if plan.seed % 8 == 5 {
             engine.debt().set_unit(1 << 10);

@@ -47,6 +47,7 @@ mod random_commands;
 mod reading;
 mod rebuilds;
 mod reference;
+mod restore_points;
 mod rollbacks;
 mod runtime;
 mod scripts;

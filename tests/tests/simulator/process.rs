@@ -6,6 +6,7 @@ use crate::operations::ClientCommand;
 use crate::shards::mover::Mover;
 use crate::small_disks::AdmissionState;
 use bytes::Bytes;
+use skink_engine::command::restore_point::PointNote;
 use skink_engine::command::{Command, Notifications};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
@@ -58,6 +59,8 @@ pub enum Input {
     Barrier(ReadBatch),
     Finalize,
     SetNotifications(Notifications),
+    /// Send this note, or else take a restore point.
+    RestorePoint(Option<PointNote>),
     /// A peer reported its configuration.
     Discovered {
         peer: ReplicaId,

@@ -178,6 +178,8 @@ impl World {
                 Input::SetNotifications(flags) => {
                     node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
                 }
+                Input::RestorePoint(Some(note)) => node.note_point(note, Box::new(drop)),
+                Input::RestorePoint(None) => node.take_point(Box::new(drop)),
                 Input::Sweep(_) | Input::Reap(_)
                     if process.admission.as_ref().is_some_and(|it| !it.control.allows_cleanup()) => {}
                 Input::Sweep(sweeps) => node.sweep(sweeps),

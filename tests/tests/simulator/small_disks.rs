@@ -111,6 +111,8 @@ pub struct SpaceEvents {
     handoffs: u64,
     /// Requests of replicas to discard a state that left no space to catch up.
     rebuilds: u64,
+    /// Restore points that were compared with the model.
+    pub points_read: u64,
 }
 
 /// Generates a request for a workload that fills the disks, and keeps them full of data that is partly dead.
@@ -311,7 +313,8 @@ fn removing_data_restores_service_on_full_disks() {
         seen.over_reservation += world.reference.over_reservation();
         seen.handoffs += world.machines.iter().map(|machine| machine.recoveries.handoffs).sum::<u64>();
         println!("seed {seed}: {seen:?}");
-        let is_covered = ![seen.refused, seen.delayed, seen.over_reservation, seen.handoffs].contains(&0);
+        let is_covered =
+            ![seen.refused, seen.delayed, seen.over_reservation, seen.handoffs, seen.points_read].contains(&0);
         if count.is_none() && (runs >= 5 && is_covered || !failures.is_empty()) {
             break;
         }

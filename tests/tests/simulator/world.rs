@@ -57,6 +57,7 @@ pub enum Next {
     Change,
     Upgrade,
     SetNotifications,
+    RestorePoints,
     Operate,
     Read { at: usize, life: u64, operation: u64, view: ReadView },
     Timeout { operation: u64 },
@@ -222,6 +223,9 @@ impl World {
         if plan.notifications {
             world.plan_in(100 * MS, Next::SetNotifications);
         }
+        if plan.disk_size.is_some() {
+            world.plan_in(100 * MS, Next::RestorePoints);
+        }
         if plan.spares > 0 {
             world.plan_in(300 * MS, Next::Change);
             world.plan_in(300 * MS, Next::Operate);
@@ -367,6 +371,7 @@ impl World {
                 self.set_notifications();
                 Ok(())
             }
+            Next::RestorePoints => self.use_restore_points(),
             Next::Operate => self.operate(),
             Next::Fault => self.fault(),
             Next::IsolateLeader => {

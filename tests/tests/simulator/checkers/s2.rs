@@ -2,7 +2,7 @@
 
 use crate::reference::{Reference, UNEXPIRED, entry_digest};
 use skink_engine::command::{Command, DatabaseCommand, Range, RangeQuery, Reply};
-use skink_engine::engine::Engine;
+use skink_engine::engine::{Engine, Store};
 use skink_engine::error::Fault;
 use skink_engine::key::Space;
 use skink_engine::position::Instance;
@@ -10,11 +10,18 @@ use skink_engine::testing::strategies::databases;
 
 /// Computes the state's digest by reading every key and delivery.
 pub fn digest(engine: &Engine) -> Result<Result<u64, String>, Fault> {
+    digest_of(engine.store(), |command| engine.store().execute(command, UNEXPIRED))
+}
+
+/// Computes the digest of the state that `read` shows.
+pub fn digest_of(
+    store: &Store,
+    read: impl Fn(&Command) -> Result<Reply, Fault> + Copy,
+) -> Result<Result<u64, String>, Fault> {
     let mut sum = 0_u64;
-    let read = |command: &Command| engine.store().execute(command, UNEXPIRED);
     // Keys in any other database are wrong, and must show in the digest.
     let spaces = Space::databases().chain([Space::DELIVERIES]);
-    for database in spaces.filter(|space| databases().contains(space) || engine.store().key_count_in(*space) > 0) {
+    for database in spaces.filter(|space| databases().contains(space) || store.key_count_in(*space) > 0) {
         let all = DatabaseCommand::ReadRange(RangeQuery::new(Range::all(), u32::MAX));
         let reply = read(&Command::new(database, all))?;
         let Reply::Entries { entries, is_truncated: false } = reply else { return Ok(Err(format!("S2: {reply:?}"))) };

@@ -24,7 +24,7 @@ mod shards;
 mod tests;
 
 pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
-pub use fetch::Source;
+pub use fetch::{Part, Source};
 pub use names::is_repository;
 pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};

@@ -35,11 +35,24 @@ use std::sync::Arc;
 
 /// The most bytes requested from the source at once.
 pub(super) const FETCH_STEP: u64 = 8 * BLOCK_LEN;
+/// The most files whose requests are sent together. They fit in the buffer of a socket.
+const MAX_ANNOUNCED: usize = 64;
+
+/// A range of a segment's file.
+pub type Part = (SegmentId, Range<u64>);
 
 /// The server that is being backed up. Each method is a request to its `Outgoing`. Its answers are not trusted.
 pub trait Source {
     /// An error of the source or of the repository.
     type Error: From<Fault>;
+
+    /// Announces the calls of `hashes` and `read` that will probably follow, so that they can share a round trip.
+    ///
+    /// # Errors
+    /// Fails if the source is unavailable.
+    fn expect(&mut self, _hashes: &[Part], _reads: &[Part]) -> Result<(), Self::Error> {
+        Ok(())
+    }
 
     /// Returns the hashes that [`PinnedCheckpoint::hashes`](crate::engine::PinnedCheckpoint::hashes) computes for at
     /// most [`MAX_HASHED`] bytes of a segment file.
@@ -130,12 +143,34 @@ impl<'a> Fetch<'a> {
             manifest.files().map(|(id, cut)| Place::segment_name(id, cut.generation)).collect();
         remove_files(disk, folder, |name| !wanted.contains(name))?;
         self.check_disk_space()?;
-        for (id, cut) in manifest.files() {
-            self.segment(id, &cut, source)?;
+        let (files, mut announced) = (Vec::from_iter(manifest.files()), 0);
+        for (index, (id, cut)) in files.iter().enumerate() {
+            if index >= announced {
+                announced = index + self.announce(&files[index..], source)?;
+            }
+            self.segment(*id, cut, source)?;
             self.done += cut.length;
             (self.progress)(self.done, self.total);
         }
         Ok(self.fetched)
+    }
+
+    /// Announces the requests for as many of the first `files` as make one step. Returns their number.
+    fn announce<S: Source>(&self, files: &[(SegmentId, SegmentCut)], source: &mut S) -> Result<usize, S::Error> {
+        let (mut hashes, mut reads, mut bytes, mut count) = (Vec::new(), Vec::new(), 0, 0);
+        for (id, cut) in files.iter().take(MAX_ANNOUNCED) {
+            bytes += cut.length;
+            if bytes > FETCH_STEP {
+                break;
+            }
+            let paths = [self.folder.join(Place::segment_name(*id, cut.generation))];
+            let mut paths = paths.into_iter().chain(self.previous_file(*id, cut).map(|(path, _)| path));
+            let here = paths.find_map(|path| self.disk.metadata(&path).ok()).map_or(0, |it| it.len.min(cut.length));
+            hashes.extend((here > 0).then_some((*id, 0..here)));
+            reads.extend((here < cut.length).then_some((*id, here..cut.length)));
+            count += 1;
+        }
+        source.expect(&hashes, &reads).map(|()| count)
     }
 
     /// Refuses a backup that cannot fit even if every local file can be shared, so that it does not fill the disk.

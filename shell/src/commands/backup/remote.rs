@@ -1,10 +1,11 @@
 //! The client's side of the `BACKUP` command.
 
 use super::BackupError;
-use skink_engine::backup::repository::{BLOCK_LEN, Source};
+use skink_engine::backup::repository::{BLOCK_LEN, Part, Source};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::key::SegmentId;
 use skink_tools::client::{Access, Client, Reply, Timeouts};
+use std::collections::HashMap;
 use std::ops::Range;
 
 /// Connects with short timeouts, because the kernel accepts connections for a server that hangs.
@@ -14,7 +15,14 @@ pub(super) fn connect((address, access): &(String, Access)) -> Result<Client, Ba
 }
 
 /// A checkpoint that a server keeps pinned for this connection.
-pub(super) struct Remote(Client);
+pub(super) struct Remote {
+    client: Client,
+    /// The replies that were fetched ahead.
+    expected: HashMap<Request, Reply>,
+}
+
+/// A subcommand, with its segment, offset and length.
+type Request = (&'static str, [u64; 3]);
 
 impl Remote {
     /// Has the server take and pin a checkpoint.
@@ -22,49 +30,72 @@ impl Remote {
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(|error| BackupError::Unexpected(error.to_string()))?;
-        Ok((Remote(client), manifest))
+        Ok((Remote { client, expected: HashMap::new() }, manifest))
     }
 
     /// Tells the server that the backup is complete. That only affects the server's log, so a failure is ignored.
     pub(super) fn end(mut self) {
-        let _ = self.0.request(&[b"BACKUP", b"END"]);
+        let _ = self.client.request(&[b"BACKUP", b"END"]);
     }
 
-    /// Sends a subcommand for each range at once, and joins the replies.
-    fn request(
-        &mut self,
-        subcommand: &str,
-        segment: SegmentId,
-        ranges: impl Iterator<Item = Range<u64>>,
-    ) -> Result<Vec<u8>, BackupError> {
-        let numbers = ranges.map(|range| [segment.0.into(), range.start, range.end - range.start]);
-        let numbers: Vec<[String; 3]> = numbers.map(|numbers| numbers.map(|number| number.to_string())).collect();
-        let requests = numbers.iter().map(|numbers| {
+    /// Sends all requests at once.
+    fn send(&mut self, requests: &[Request]) -> Result<Vec<Reply>, BackupError> {
+        let numbers = Vec::from_iter(requests.iter().map(|(_, numbers)| numbers.map(|number| number.to_string())));
+        let words = requests.iter().zip(&numbers).map(|((subcommand, _), numbers)| {
             ["BACKUP", subcommand].into_iter().chain(numbers.iter().map(String::as_str)).map(str::as_bytes).collect()
         });
-        let replies = self.0.pipeline(requests).map_err(BackupError::Interrupted)?;
+        self.client.pipeline(words).map_err(BackupError::Interrupted)
+    }
+
+    /// Returns the joined replies to some requests, which it sends unless they were expected.
+    fn request(&mut self, requests: &[Request]) -> Result<Vec<u8>, BackupError> {
+        let replies = match requests.iter().map(|request| self.expected.remove(request)).collect() {
+            Some(replies) => replies,
+            None => self.send(requests)?,
+        };
         Ok(replies.into_iter().map(bytes_of).collect::<Result<Vec<_>, _>>()?.concat())
     }
+}
+
+fn hash_request((segment, range): &Part) -> Request {
+    ("HASH", [segment.0.into(), range.start, range.end - range.start])
+}
+
+fn read_requests((segment, range): &Part) -> impl Iterator<Item = Request> {
+    let starts = range.clone().step_by(BLOCK_LEN as usize);
+    starts.map(|start| ("READ", [segment.0.into(), start, BLOCK_LEN.min(range.end - start)]))
 }
 
 impl Source for Remote {
     type Error = BackupError;
 
+    fn expect(&mut self, hashes: &[Part], reads: &[Part]) -> Result<(), BackupError> {
+        let requests = Vec::from_iter(hashes.iter().map(hash_request).chain(reads.iter().flat_map(read_requests)));
+        let replies = self.send(&requests)?;
+        self.expected = requests.into_iter().zip(replies).collect();
+        Ok(())
+    }
+
     fn hashes(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, BackupError> {
-        self.request("HASH", segment, std::iter::once(range))
+        self.request(&[hash_request(&(segment, range))])
     }
 
     fn list(&mut self) -> Result<Vec<u8>, BackupError> {
-        bytes_of(self.0.request(&[b"BACKUP", b"ARCHIVE"]).map_err(BackupError::Interrupted)?)
+        bytes_of(self.client.request(&[b"BACKUP", b"ARCHIVE"]).map_err(BackupError::Interrupted)?)
     }
 
     fn open(&mut self, index: usize) -> Result<Vec<u8>, BackupError> {
-        bytes_of(self.0.request(&[b"BACKUP", b"OPEN", index.to_string().as_bytes()]).map_err(BackupError::Interrupted)?)
+        // From now on, the same requests read the history.
+        self.expected.clear();
+        bytes_of(
+            self.client
+                .request(&[b"BACKUP", b"OPEN", index.to_string().as_bytes()])
+                .map_err(BackupError::Interrupted)?,
+        )
     }
 
     fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, BackupError> {
-        let blocks = range.clone().step_by(BLOCK_LEN as usize).map(|start| start..range.end.min(start + BLOCK_LEN));
-        self.request("READ", segment, blocks)
+        self.request(&Vec::from_iter(read_requests(&(segment, range))))
     }
 }
 

@@ -14,6 +14,7 @@ use crate::command::family::list::ListOperation;
 use crate::command::family::list::Side;
 use crate::command::family::migration::{ChangedKeys, Difference, Page};
 use crate::command::family::string::SubsequenceOutput;
+use crate::command::restore_point::{self, Cause, Change, Deletion, PointNote};
 use crate::command::{
     Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, DumpCommand, Effect, Expiry,
     Flush, HyperLogLogCommand, KeyEvent, KeyspaceCommand, Message, Order, OrphanPart, Pattern, Precondition, Publish,
@@ -85,7 +86,18 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(Action::Finalize(ClusterVersion::V10).into());
     let (keep, slot) = (vec![Keep::MESSAGE | Keep::CALL, Keep::ID], DeliverySlot(*b"0123456789abcdef"));
     all.push(DeliveryCommand::TakeJob { keys: keys(), keep, side: Side::Right, slot, names_key: false }.into());
+    all.push(KeyspaceCommand::Inspect { key: key(), property: Property::Revision }.into());
+    all.extend(notes(other).map(|note| Action::Note(note.into()).into()));
     all
+}
+
+fn notes(database: Space) -> [PointNote; 3] {
+    let (point, revision) = (Instance::new(300).unwrap(), Revision::from_raw(7));
+    let deletes = [None, Some(RangeQuery::new(Range::all(), 2))].map(|query| Deletion { database, query }).into();
+    let change = Change { cause: Cause::DeleteWhere, user: "user".into(), name: "name".into(), deletes };
+    let keys = vec![(database, key(), Some(revision)), (Space::DEFAULT, key(), None)];
+    let keys = restore_point::ChangedKeys { change: revision, part: 2, is_last: true, keys };
+    [PointNote::Change(point, change), PointNote::Keys(point, keys), PointNote::Erase]
 }
 
 fn ownership_steps() -> [Step; 11] {

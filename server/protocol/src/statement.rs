@@ -12,6 +12,7 @@
 //! COUNT WHERE <keys and fields>;
 //! UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
 //! UPSERT 'user:1' = 'Bob' [EXPIRE ..] [IF ..];
+//! UPDATE 'user:1' EXPIRE 60s | EXPIRE NEVER [IF REVISION = 42];
 //! DELETE 'user:1' [, 'user:2' ...];   DELETE 'user:1' [IF ..];
 //! DELETE WHERE <keys> [ORDER BY ..] [LIMIT 10];
 //! INCREMENT 'visits' [BY -5];
@@ -147,6 +148,8 @@ pub enum StatementKind {
     Count,
     /// `UPDATE`: returns a revision.
     Update,
+    /// `UPDATE` of only the expiry: returns the number of keys changed.
+    Expire,
     /// `UPSERT`: returns a revision.
     Upsert,
     /// `DELETE`: returns the number of keys or fields deleted.

@@ -10,7 +10,8 @@ use crate::redis::{
 use crate::statement::{Search, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
 use skink_engine::command::{
-    self, Access, Action, Command, Expiry, Footprint, Pattern, Plan, Range, RangeQuery, RowCommand, RowOperation, Usage,
+    self, Access, Action, Command, Expiry, Footprint, KeyspaceCommand, Pattern, Plan, Range, RangeQuery, RowCommand,
+    RowOperation, Usage,
 };
 use smallvec::SmallVec;
 
@@ -233,6 +234,10 @@ impl<'a> Needs<'a> {
                 RowOperation::Elements { .. } => &["get"],
             },
             StatementKind::Create | StatementKind::Update | StatementKind::Upsert => &["set"],
+            StatementKind::Expire => match command.parts().first().map(|it| &it.action) {
+                Some(Action::Keyspace(KeyspaceCommand::SetExpiry { expiry: Expiry::Never, .. })) => &["persist"],
+                _ => &["expire"],
+            },
             StatementKind::Read => &["get"],
             StatementKind::ReadMany => &["mget"],
             StatementKind::ReadWhere => READ_WHERE,
@@ -254,6 +259,8 @@ impl<'a> Needs<'a> {
         {
             needs.commands.push("hincrby");
         }
+        // Like any condition, a precondition reveals something about its key.
+        needs.keys.extend(command.preconditions().iter().map(|it| (Keys::One(&it.key.name), KeyAccess::READ)));
         vec![needs.and_keys_of(command)]
     }
 

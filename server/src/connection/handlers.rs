@@ -416,10 +416,11 @@ impl Connection {
     /// Handles `STATEMENT`.
     fn execute_statements(&mut self, text: Bytes, reply: StatementReply) {
         let Some(database) = self.database() else { return self.pipeline.error(self.caller().no_database()) };
-        let statements = match statements::parse(&text, database, self.context.server.max_value_len(), &self.watches) {
-            Ok(statements) => statements,
-            Err(error) => return self.pipeline.error(error),
-        };
+        let mut statements =
+            match statements::parse(&text, database, self.context.server.max_value_len(), &self.watches) {
+                Ok(statements) => statements,
+                Err(error) => return self.pipeline.error(error),
+            };
         let needs_empty_queue = reply == StatementReply::Cursor || !statements.iter().all(statements::can_queue);
         // Submit the request again, this time to wait for all earlier ones.
         if needs_empty_queue && !self.pipeline.is_drained() {
@@ -447,6 +448,7 @@ impl Connection {
         }
         let writes = |it: &Statement| matches!(it, Statement::Command { command, .. } if !command.is_read_only());
         self.context.counters.write_statements.add(statements.iter().any(writes).into());
+        statements::use_stored_revisions(&mut statements, &self.context.server);
         let rows = reply == StatementReply::Rows;
         let address = self.socket.client;
         match <[Statement; 1]>::try_from(statements) {

@@ -30,6 +30,8 @@ pub enum Shape {
     Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
+    /// For a statement that is a transaction of one command, with a revision as its precondition.
+    Guarded,
     /// For a published message: this number of subscribers.
     Receivers(usize),
     /// For `DUMP` at cluster version 9, which may encode a stream in a way that crashes Redis: an error in that case.
@@ -112,6 +114,10 @@ impl Shape {
                     shape => replies.next().map(|reply| shape.present(reply)),
                 });
                 Frame::Array(frames.collect())
+            }
+            (Shape::Guarded, Reply::Transaction(mut replies)) => replies.pop().map_or(Frame::Null, plain),
+            (Shape::Guarded, Reply::Aborted) => {
+                Frame::error("CONDITIONFAILED the condition does not hold; the key has another revision, or is missing")
             }
             (Shape::Receivers(count), Reply::Integer(_)) => Frame::Integer(*count as i64),
             (Shape::Version9Dump, Reply::Bytes(payload)) => match version_9::check_dump(&payload) {

@@ -7,10 +7,12 @@ use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
 use crate::redis::{MAX_POINT_NAME_LEN, point_name};
 use bytes::Bytes;
+use skink_commands::command::family::keyspace::ExpiryRule;
 use skink_commands::command::{
-    Command, Condition, Expiry, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order, Put, PutMode,
-    RowCommand, RowOperation, StringCommand, Unmet,
+    Command, Condition, Expiry, KeyspaceCommand, MAX_KEYS_PER_COMMAND, MAX_RANGE_LIMIT, Order, Precondition, Put,
+    PutMode, RowCommand, RowOperation, StringCommand, Transaction, Unmet,
 };
+use skink_commands::key::{KeyBuf, Space};
 use skink_commands::position::Revision;
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -131,15 +133,15 @@ fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
         if tokens.is_at("RESTORE")? {
             return create_point(tokens).map(Some);
         }
-        (put(tokens, PutMode::Create)?, StatementKind::Create)
+        (key(tokens).and_then(|key| put(tokens, key, PutMode::Create))?, StatementKind::Create)
     } else if tokens.keyword("READ")? {
         return read(tokens).map(Some);
     } else if tokens.keyword("COUNT")? {
         return where_clause::count(tokens).map(Some);
     } else if tokens.keyword("UPDATE")? {
-        (put(tokens, PutMode::Update)?, StatementKind::Update)
+        update(tokens)?
     } else if tokens.keyword("UPSERT")? {
-        (put(tokens, PutMode::Upsert)?, StatementKind::Upsert)
+        (key(tokens).and_then(|key| put(tokens, key, PutMode::Upsert))?, StatementKind::Upsert)
     } else if tokens.keyword("DELETE")? {
         (delete(tokens)?, StatementKind::Delete)
     } else if tokens.keyword("INCREMENT")? {
@@ -150,9 +152,25 @@ fn command(tokens: &mut Tokens<'_>) -> Result<Option<Statement>, Failure> {
     Ok(Some(Statement::Command { command, kind, is_stale: false }))
 }
 
-/// Parses the rest of `CREATE`, `UPDATE` or `UPSERT`: a string after `=`, or the fields of a hash after `SET`.
-fn put(tokens: &mut Tokens<'_>, mode: PutMode) -> Result<Command, Failure> {
+/// Parses the rest of `UPDATE`, which may change only the expiry.
+fn update(tokens: &mut Tokens<'_>) -> Result<(Command, StatementKind), Failure> {
     let key = key(tokens)?;
+    if !tokens.keyword("EXPIRE")? {
+        return Ok((put(tokens, key, PutMode::Update)?, StatementKind::Update));
+    }
+    let mut command =
+        KeyspaceCommand::SetExpiry { key: key.clone(), expiry: expiry(tokens)?, rule: ExpiryRule::Always }.into();
+    if tokens.keyword("IF")? {
+        // Only a precondition can check the revision of a key of any type.
+        let preconditions =
+            vec![Precondition { key: KeyBuf::new(Space::DEFAULT, key), revision: Some(revision(tokens)?) }];
+        command = Transaction { preconditions, ..Transaction::of(vec![command]) }.into();
+    }
+    Ok((command, StatementKind::Expire))
+}
+
+/// Parses what follows the key of `CREATE`, `UPDATE` or `UPSERT`: a string after `=`, or fields after `SET`.
+fn put(tokens: &mut Tokens<'_>, key: Bytes, mode: PutMode) -> Result<Command, Failure> {
     if tokens.symbol("=")? {
         let put = Put::new(mode, key, value(tokens)?);
         let (expiry, condition) = options(tokens, mode, condition)?;

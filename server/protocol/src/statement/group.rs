@@ -38,6 +38,11 @@ pub enum GroupProblem {
     /// An order by size, in a transaction.
     #[error("ORDER BY SIZE is not allowed between BEGIN and COMMIT, where it would hold up all writes")]
     SizeOrder,
+    /// A conditional change of only an expiry, in a transaction.
+    #[error(
+        "an UPDATE of only the expiry takes no IF between BEGIN and COMMIT; put the IF on another write of the key"
+    )]
+    ConditionalExpiry,
     /// A search, in a transaction.
     #[error(
         "a search by fields is not allowed between BEGIN and COMMIT, where it would hold up all writes; search first, \
@@ -78,6 +83,8 @@ pub fn group(statements: Vec<Statement>) -> Result<Vec<Statement>, GroupError> {
             (Some(mut begun), Statement::Command { command, kind, is_stale: false }) => {
                 if let Action::Database(DatabaseCommand::RankBySize(_)) = command.action {
                     return refuse(GroupProblem::SizeOrder);
+                } else if command.is_transaction() {
+                    return refuse(GroupProblem::ConditionalExpiry);
                 }
                 begun.commands.push(command);
                 begun.kinds.push(kind);

@@ -2,6 +2,7 @@
 
 use super::{FieldCondition, Literal, Operand, Predicate, Search, SearchOutput, ShowTopic, Statement};
 use bytes::Bytes;
+use skink_commands::command::family::keyspace::ExpiryRule;
 use skink_commands::command::{
     Action, Command, Condition, DatabaseCommand, Expiry, KeyspaceCommand, Order, Pattern, Put, PutMode, RangeQuery,
     RowCommand, RowOperation, StringCommand, Transaction, Unmet,
@@ -58,6 +59,18 @@ fn command_text(command: &Command) -> Option<String> {
         Action::Keyspace(KeyspaceCommand::Delete { keys }) if !keys.is_empty() => format!("DELETE {}", list(keys)),
         Action::String(StringCommand::Increment { key, by: 1 }) => format!("INCREMENT {}", Literal(key)),
         Action::String(StringCommand::Increment { key, by }) => format!("INCREMENT {} BY {by}", Literal(key)),
+        Action::Keyspace(KeyspaceCommand::SetExpiry { key, expiry, rule: ExpiryRule::Always })
+            if *expiry != Expiry::Keep =>
+        {
+            write_text(PutMode::Update, &Literal(key).to_string(), *expiry, None)?
+        }
+        Action::Transaction(Transaction { preconditions, commands, all_or_nothing: false })
+            if let ([guard], [only]) = (&preconditions[..], &commands[..])
+                && let Action::Keyspace(KeyspaceCommand::SetExpiry { key, .. }) = &only.action
+                && *key == guard.key.name =>
+        {
+            command_text(only)? + &condition_text(Some(&Condition::RevisionIs(guard.revision?)))?
+        }
         Action::Transaction(Transaction { preconditions, commands, all_or_nothing: true })
             if preconditions.is_empty() =>
         {

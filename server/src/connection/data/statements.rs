@@ -11,13 +11,15 @@ use crate::connection::admin::{audit, points};
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::connection::pipeline::operation::Effect;
 use crate::connection::session::auth::Auth;
+use crate::context::ServerContext;
 use crate::observability::info;
 use crate::redis::{AdminRequest, Shape};
 use crate::resp::ReplyWriter;
 use crate::statement::{self, Limits, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, KeyspaceCommand, RowCommand, RowOperation, StringCommand};
+use skink_engine::command::{Action, Command, KeyspaceCommand, Precondition, RowCommand, RowOperation, StringCommand};
 use skink_engine::key::{Space, TypeInfo, ValueType};
+use skink_engine::position::Revision;
 use skink_engine::version::ClusterVersion;
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -105,6 +107,22 @@ pub(crate) fn parse(
         return Ok(statements);
     };
     Err(InvalidStatements::Combination(error))
+}
+
+/// Converts the revisions in preconditions from those that clients see to the stored ones. They differ for a key whose
+/// slot has moved to this shard.
+pub(crate) fn use_stored_revisions(statements: &mut [Statement], server: &ServerContext) {
+    for statement in statements {
+        let Statement::Command { command: Command { action: Action::Transaction(transaction), .. }, .. } = statement
+        else {
+            continue;
+        };
+        for Precondition { key, revision } in &mut transaction.preconditions {
+            let Some(shard) = server.replica.engine().store().shard() else { return };
+            let offset = shard.visible_revision(&key.name, Revision::from_raw(0)).get();
+            *revision = revision.map(|visible| Revision::from_raw(visible.get().saturating_sub(offset)));
+        }
+    }
 }
 
 /// Returns whether a statement may start behind unanswered commands. A stale read may not: if the router deferred it,
@@ -212,6 +230,7 @@ fn prepare(command: &mut Command, rows: bool, auth: &Auth, version: ClusterVersi
         Action::Row(RowCommand { key, operation: RowOperation::Get { .. } | RowOperation::Elements { .. } }) => {
             vec![key.clone()]
         }
+        Action::Transaction(transaction) if !transaction.preconditions.is_empty() => return Shape::Guarded,
         Action::Transaction(transaction) => {
             return Shape::Transaction(
                 transaction.commands.iter_mut().map(|part| prepare(part, rows, auth, version)).collect(),
@@ -240,6 +259,7 @@ fn set_database(statement: &mut Statement, database: Space) {
         Statement::Explain(inner) => set_database(inner, database),
         Statement::Command { command: Command { action: Action::Transaction(transaction), .. }, .. } => {
             transaction.commands.iter_mut().for_each(|command| command.database = database);
+            transaction.preconditions.iter_mut().for_each(|it| it.key.space = database);
         }
         Statement::Command { command, .. } => command.database = database,
         Statement::Search { search, .. } => search.database = database,

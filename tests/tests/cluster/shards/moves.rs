@@ -72,7 +72,12 @@ fn every_kind_of_key_moves_there_and_back() {
     assert!(contents(&mut low) == expected);
     let third_revision = revision(&mut low);
     assert!(third_revision > second_revision, "{third_revision} after {second_revision}");
-    low.exchange(&format!("DELETE b IFREVISION {third_revision}"), ":1");
+    let mut expire =
+        |revision| low.call(&[b"STATEMENT", format!("UPDATE 'b' EXPIRE 1h IF REVISION = {revision}").as_bytes()]);
+    assert!(expire(second_revision).starts_with(b"-CONDITIONFAILED"));
+    assert_eq!(expire(third_revision), b":1\r\n");
+    let last_revision = revision(&mut low);
+    low.exchange(&format!("DELETE b IFREVISION {last_revision}"), ":1");
     high.exchange("DBSIZE", ":0");
 }
 

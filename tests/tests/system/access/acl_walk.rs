@@ -160,6 +160,8 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (Write, "hset expire", "UPSERT 'KEY' SET f = 1 EXPIRE 99s"),
     (Write, "hset persist", "UPDATE 'KEY' SET f = 1 EXPIRE NEVER"),
     (Both, "hset", "UPDATE 'KEY' SET f = 1 IF REVISION = 2"),
+    (Write, "expire", "UPDATE 'KEY' EXPIRE 1h"),
+    (Both, "persist", "UPDATE 'KEY' EXPIRE NEVER IF REVISION = 2"),
     (Both, "hset hincrby", "UPSERT 'KEY' SET f = f + 1"),
     (Write, "multi exec hset hdel", "BEGIN; UPSERT 'KEY' SET f = 1; DELETE f FROM 'KEY'; COMMIT"),
     (Write, "hdel", "DELETE f FROM 'KEY'"),

@@ -34,7 +34,7 @@ hint: strings are in single quotes: 'user:1'",
         ),
         (
             "COUNT;\n  UPDATE 'user:1' 'Bob'",
-            "expected = or SET, but found the string 'Bob'
+            "expected EXPIRE, = or SET, but found the string 'Bob'
 LINE 2:   UPDATE 'user:1' 'Bob'
                           ^",
         ),

@@ -17,6 +17,15 @@ fn key(text: &'static str) -> Bytes {
 }
 
 #[test]
+fn update_of_only_the_expiry_is_printed_as_it_was_written() {
+    for text in ["UPDATE 'k' EXPIRE 90s", "UPDATE 'k' EXPIRE NEVER", "UPDATE 'k' EXPIRE 1h IF REVISION = 42"] {
+        let statement = one(text);
+        assert!(matches!(statement, Statement::Command { kind: StatementKind::Expire, .. }), "{text}");
+        assert_eq!(statement.to_text().as_deref(), Some(text));
+    }
+}
+
+#[test]
 fn statements_parse_to_commands() {
     let put = |mode| Put::new(mode, "k", "v");
     let keeping = |mode| Put { expiry: Expiry::Keep, ..put(mode) };

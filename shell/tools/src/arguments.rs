@@ -1,7 +1,7 @@
 //! The command lines of the tools. The doc comments of the clap items are the `--help` text.
 
 use crate::client::{ConnectArguments, RedisUrl};
-use crate::dump::Format;
+use crate::dump::{Format, KeyTemplate};
 use crate::members::NewMember;
 use clap::{Args, Subcommand};
 use skink_commands::cluster::ReplicaId;
@@ -79,6 +79,10 @@ pub struct ImportArguments {
     /// Format of the input [default: detected from its start]
     #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv, Format::Rdb], IMPORT_ADVICE))]
     pub format: Option<Format>,
+    /// Store each row of a CSV table as a hash, under a key such as 'user:{id}', where id is a column [default: from
+    /// the file's name, if it has the column id but neither key nor value]
+    #[arg(long, value_name = "TEMPLATE", conflicts_with_all = ["key_column", "value_column"])]
+    pub key: Option<KeyTemplate>,
     /// Take the keys from this CSV column, and ignore unknown columns [default: key]
     #[arg(long, value_name = "NAME")]
     pub key_column: Option<String>,
@@ -112,7 +116,7 @@ pub struct ImportArguments {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Copy from Redis")]
 #[group(requires = "from")]
-#[group(conflicts_with_all = ["file", "format", "key_column", "value_column", "existing", "ignore_checksums"])]
+#[group(conflicts_with_all = ["file", "format", "key", "key_column", "value_column", "existing", "ignore_checksums"])]
 pub struct MigrationArguments {
     /// Copy all keys from this Redis or Valkey server, from the master of this Sentinel, or from the Redis Cluster of
     /// this node, then compare both sides. Stop its writers first, or pass --follow. The URL is

@@ -18,6 +18,8 @@ mod reader;
 mod rebuild;
 mod resp;
 mod row;
+mod table;
+mod template;
 mod writer;
 
 pub use elements::{CHUNK_WEIGHT, Element, weight};
@@ -27,6 +29,7 @@ pub use rdb::{Found, RdbReader, describe_key};
 pub use reader::{ReadOptions, Reader};
 pub use rebuild::{Rebuild, Request, field_expiry, owned};
 pub use row::check_lengths;
+pub use template::KeyTemplate;
 pub use writer::Writer;
 
 use clap::ValueEnum;

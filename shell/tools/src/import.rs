@@ -32,7 +32,9 @@ mod writes;
 
 use crate::arguments::{Existing, ImportArguments};
 use crate::client::{AccessError, ClientError, Timeouts};
-use crate::dump::{Format, Found, Place, RdbReader, ReadError, ReadOptions, Reader, Record, Value, is_redis_data};
+use crate::dump::{
+    Format, Found, KeyTemplate, Place, RdbReader, ReadError, ReadOptions, Reader, Record, Value, is_redis_data,
+};
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::sanitize::sanitize;
 use filter::{KeyFilter, Tally};
@@ -180,6 +182,9 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
     if !is_rdb && path.is_some_and(is_redis_data) {
         return Err(rejected(ReadError::RedisFile.into()));
     }
+    if is_rdb && arguments.key.is_some() {
+        return Err(unreadable(io::Error::other("--key needs CSV, but the input is an RDB file")));
+    }
     let options = ReadOptions {
         format: arguments.format,
         database: arguments.connection.connect.database(),
@@ -187,6 +192,8 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
         ignores_checksums: arguments.ignore_checksums,
         key_column: arguments.key_column.clone(),
         value_column: arguments.value_column.clone(),
+        key: arguments.key.clone(),
+        default_key: path.and_then(KeyTemplate::of_file),
     };
     let refuse = |found| gaps::check(found, &arguments.accept).map_err(|gaps| rejected(gaps.into()));
     if is_rdb {
@@ -197,6 +204,7 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
         syntax: if is_rdb { Syntax::Rdb(RdbReader::new(options)) } else { Syntax::Text(options) },
         filter: KeyFilter::new(&arguments.matches, &arguments.exclude),
         tally: Tally::default(),
+        template: None,
     };
     let existing = arguments.existing;
     let (size, libraries) = check(&mut decoder, first_pass, input.size(), &mut targets, existing).map_err(rejected)?;
@@ -216,6 +224,7 @@ pub fn run(arguments: &ImportArguments) -> Result<ExitCode, ImportError> {
         return Err(ImportError::Conflicts { count: totals.kept, place });
     }
     let mut summary = format!("imported {}", progress::keys(totals.written));
+    summary.extend(decoder.template.map(|template| format!(" as hashes named {template}")));
     let excluded = (decoder.tally.excluded, "the patterns leave out");
     let skipped = [(totals.kept, "already existed"), (totals.expired, "had expired"), excluded];
     for (count, reason) in skipped {
@@ -310,6 +319,8 @@ struct Decoder {
     filter: KeyFilter,
     /// The keys of the latest pass.
     tally: Tally,
+    /// The template of the keys, once the input has turned out to be a table.
+    template: Option<KeyTemplate>,
 }
 
 enum Syntax {
@@ -401,6 +412,7 @@ impl Decoder {
                 while let Some(record) = reader.read()? {
                     add(Found::Record(record), Place::Line(reader.line()), reader.offset())?;
                 }
+                self.template = reader.template().cloned();
                 reader.offset()
             }
         };

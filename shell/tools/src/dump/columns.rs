@@ -4,10 +4,15 @@
 //! `FIELDS` are `key`, `value`, `expires_at_ms`, `base64`, `database`, `checksum`, `type` and `part`. The first two
 //! are required. A file that has the other six is taken for an *export*. Any other is *foreign* if the user has chosen
 //! a value column with another name than `value`.
+//!
+//! A file is a `Table` instead if the user has given a template for its keys, or if its name suggests one and it has
+//! `id`, but neither `key` nor `value`.
 
 use super::csv::Dialect;
 use super::lines::{Lines, ReadError};
 use super::row::{FIELDS, LIBRARY, Row};
+use super::table::Table;
+use super::template::{ID, KeyTemplate};
 use skink_commands::key::ValueType;
 use skink_protocol::files::text::BYTE_ORDER_MARK;
 use skink_protocol::statement::is_printable;
@@ -28,17 +33,37 @@ pub struct Columns {
     unnamed: Vec<usize>,
     /// Whether the column `type` may be the file's own, with other contents than the type of a key.
     has_own_types: bool,
+    /// What the columns mean, if they are not [`FIELDS`].
+    table: Option<Table>,
 }
 
 impl Columns {
     /// Parses the header, which is the first row with text from the current line on. `chosen` has the names of the key
-    /// and value columns, if the user gave them.
-    pub fn parse<R: BufRead>(lines: &mut Lines<R>, chosen: [Option<&str>; 2]) -> Result<Columns, ReadError> {
+    /// and value columns, and `key` the template of a table, if the user gave them. `default_key` is the file's own.
+    pub fn parse<R: BufRead>(
+        lines: &mut Lines<R>,
+        chosen: [Option<&str>; 2],
+        key: Option<&KeyTemplate>,
+        default_key: Option<&KeyTemplate>,
+    ) -> Result<Columns, ReadError> {
         let wanted = [chosen[0].unwrap_or("key"), chosen[1].unwrap_or("value")];
-        let (dialect, names) = read_header(lines, wanted)?;
+        let expected = key.map_or_else(|| [&wanted[..], &[ID]].concat(), |key| key.columns().collect());
+        let (dialect, names) = read_header(lines, &expected)?;
+        let header = (bare(lines.line()).to_vec(), lines.row_number());
         let invalid = |what: String| Err(lines.invalid(format!("the CSV header {what}; its columns are {names:?}")));
         let is_chosen = chosen != [None, None];
         let is_export = FIELDS[2..].iter().all(|field| !find(&names, field).is_empty());
+        let has = |name: &str| !find(&names, name).is_empty();
+        if let Some(key) = key.or(default_key.filter(|_| !is_chosen && has(ID) && !wanted.into_iter().any(has))) {
+            let table = match key_columns(key, &names).and_then(|at| Table::new(key.clone(), at, &names)) {
+                Ok(_) if is_export => return invalid("is that of an export, which needs no --key".into()),
+                Ok(table) => Some(table),
+                Err(what) => return invalid(what),
+            };
+            let (count, positions) = (names.len(), [None; FIELDS.len()]);
+            let unnamed = (0..count).filter(|at| simplified(&names[*at]).is_empty()).collect();
+            return Ok(Columns { dialect, header, count, positions, unnamed, has_own_types: false, table });
+        }
         // Files that were not made for Skink often have columns such as `type` or `Database`, with their own meaning.
         let is_foreign = !is_export && simplified(wanted[1]) != "value";
         let mut positions = [None; FIELDS.len()];
@@ -56,7 +81,7 @@ impl Columns {
             });
             match found[..] {
                 [at] => positions[index] = Some(at),
-                [] if index < wanted.len() => return invalid(missing_column(field, name, &names)),
+                [] if index < wanted.len() => return invalid(missing_column(name, &choices(field, &names), &names)),
                 [] => {}
                 _ => return invalid(format!("repeats the column `{name}`; rename one")),
             }
@@ -71,8 +96,13 @@ impl Columns {
                 FIELDS[2..].join(", ")
             ));
         }
-        let header = (bare(lines.line()).to_vec(), lines.row_number());
-        Ok(Columns { dialect, header, count: names.len(), positions, unnamed, has_own_types: is_chosen && !is_export })
+        let has_own_types = is_chosen && !is_export;
+        Ok(Columns { dialect, header, count: names.len(), positions, unnamed, has_own_types, table: None })
+    }
+
+    /// Returns the template of the keys, if the file is a table.
+    pub fn template(&self) -> Option<&KeyTemplate> {
+        self.table.as_ref().map(|table| &table.template)
     }
 
     /// Returns whether there is a `checksum` column.
@@ -97,12 +127,19 @@ impl Columns {
         }
         self.check_width(&found, lines.line().ends_with(b"\n") || lines.line().ends_with(b"\r"))
             .map_err(|what| lines.invalid(what))?;
+        let text = |at: usize| {
+            let binary = if self.table.is_some() { "" } else { ", and put binary data in Base64" };
+            let not_text = |_| lines.invalid(format!("field {} is not UTF-8; save the file as UTF-8{binary}", at + 1));
+            std::str::from_utf8(&found[at]).map_err(not_text)
+        };
+        if let Some(table) = &self.table {
+            let cells = (0..found.len()).map(text).collect::<Result<Vec<_>, _>>()?;
+            return table.row(&cells).map(Some).map_err(|what| lines.invalid(what));
+        }
         let mut fields = <[&str; FIELDS.len()]>::default();
         for (field, position) in fields.iter_mut().zip(self.positions) {
             let Some(at) = position.filter(|at| *at < found.len()) else { continue };
-            let advice = "save the file as UTF-8, and put binary data in Base64";
-            let not_text = |_| lines.invalid(format!("field {} is not UTF-8; {advice}", at + 1));
-            *field = std::str::from_utf8(&found[at]).map_err(not_text)?;
+            *field = text(at)?;
         }
         let [key, value, others @ ..] = fields;
         let [expires_at_ms, base64, database, checksum, value_type, part] =
@@ -137,7 +174,7 @@ impl Columns {
 }
 
 /// Reads the names of the columns, after any cleared rows and Excel's `sep=` line.
-fn read_header<R: BufRead>(lines: &mut Lines<R>, wanted: [&str; 2]) -> Result<(Dialect, Vec<String>), ReadError> {
+fn read_header<R: BufRead>(lines: &mut Lines<R>, wanted: &[&str]) -> Result<(Dialect, Vec<String>), ReadError> {
     let mut stated = None;
     loop {
         match bare(lines.line()) {
@@ -186,14 +223,28 @@ fn simplified(name: &str) -> String {
     name.chars().filter(is_kept).flat_map(char::to_lowercase).collect()
 }
 
-fn missing_column(field: &str, name: &str, names: &[String]) -> String {
+/// Returns the position of each column of a template.
+fn key_columns(key: &KeyTemplate, names: &[String]) -> Result<Vec<usize>, String> {
+    let position = |name| match find(names, name)[..] {
+        [at] => Ok(at),
+        [] => Err(missing_column(name, "name a column in --key", names)),
+        _ => Err(format!("repeats the column `{name}`; rename one")),
+    };
+    key.columns().map(position).collect()
+}
+
+/// Says how to get the column for the `field` `key` or `value`, or to do without it.
+fn choices(field: &str, names: &[String]) -> String {
+    let example = if find(names, "key").is_empty() { "user:{COLUMN}" } else { "{key}" };
+    format!("choose one with --{field}-column, store each row as a hash with --key '{example}'")
+}
+
+fn missing_column(name: &str, advice: &str, names: &[String]) -> String {
     match names.iter().filter(|name| !name.is_empty()).count() {
         1 => "has only one column; remove any title or comment above a header or a JSON object, and separate fields \
               with commas, semicolons or tabs"
             .into(),
-        _ => format!(
-            "has no column `{name}`; choose one with --{field}-column, or make the names of the columns the first line"
-        ),
+        _ => format!("has no column `{name}`; {advice}, or make the names of the columns the first line"),
     }
 }
 

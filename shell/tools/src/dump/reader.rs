@@ -6,7 +6,7 @@
 use super::columns::Columns;
 use super::lines::{Lines, ReadError};
 use super::row::{Checksum, EMPTY, LAST, Row};
-use super::{Format, Rebuild, Record, Value, json};
+use super::{Format, KeyTemplate, Rebuild, Record, Value, json};
 use skink_commands::command::{ENTRY_MARGIN, MAX_KEY_LEN, max_entry_len};
 use skink_commands::key::{Space, ValueType};
 use skink_protocol::resp::MAX_ARGUMENTS;
@@ -44,11 +44,15 @@ pub struct ReadOptions {
     pub key_column: Option<String>,
     /// The CSV column of the values, instead of `value`.
     pub value_column: Option<String>,
+    /// The keys of a CSV table, whose rows become hashes.
+    pub key: Option<KeyTemplate>,
+    /// The same, for a file that turns out to be a table although there is no `key`.
+    pub default_key: Option<KeyTemplate>,
 }
 
 enum Syntax {
     Json,
-    Csv(Columns),
+    Csv(Box<Columns>),
 }
 
 /// What the rows so far require of the rest.
@@ -139,6 +143,11 @@ impl<R: BufRead> Reader<R> {
         self.lines.row_number()
     }
 
+    /// Returns the template of the keys, if the input is a table.
+    pub fn template(&self) -> Option<&KeyTemplate> {
+        self.columns()?.template()
+    }
+
     /// Returns the number of bytes read.
     pub fn offset(&self) -> u64 {
         self.lines.offset()
@@ -151,12 +160,15 @@ impl<R: BufRead> Reader<R> {
                 let is_json =
                     self.options.format.map_or(json::is_json(self.lines.line()), |format| format == Format::Jsonl);
                 let chosen = [self.options.key_column.as_deref(), self.options.value_column.as_deref()];
+                let (key, default_key) = (self.options.key.as_ref(), self.options.default_key.as_ref());
                 if !is_json {
-                    self.syntax = Some(Syntax::Csv(Columns::parse(&mut self.lines, chosen)?));
+                    self.syntax = Some(Syntax::Csv(Columns::parse(&mut self.lines, chosen, key, default_key)?.into()));
                     continue;
                 }
-                if chosen != [None, None] {
-                    return Err(self.lines.invalid("--key-column and --value-column need CSV, but the input is JSON"));
+                if chosen != [None, None] || key.is_some() {
+                    return Err(self
+                        .lines
+                        .invalid("--key, --key-column and --value-column need CSV, but the input is JSON"));
                 }
             }
             let row = match self.syntax.get_or_insert(Syntax::Json) {

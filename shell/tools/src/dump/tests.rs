@@ -13,6 +13,8 @@ const OPTIONS: ReadOptions = ReadOptions {
     ignores_checksums: false,
     key_column: None,
     value_column: None,
+    key: None,
+    default_key: None,
 };
 
 fn record(key: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Record {

@@ -80,6 +80,40 @@ fn export_from_a_spreadsheet_keeps_its_collections() {
 }
 
 #[test]
+fn table_becomes_one_hash_for_each_row() {
+    let _watchdog = Watchdog::minutes(5, "table_becomes_one_hash_for_each_row");
+    let (server, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let (csv, key) = ("id,name,zip,type\n1,\"Zoë, A\",007,list\n2,Bob,,\n", ["--key", "user:{ID}"]);
+    let path = folder.path().join("users.csv");
+    std::fs::write(&path, csv).unwrap();
+    let ended = run(["import", path.to_str().unwrap(), "--connect", server.address()]);
+    assert_eq!(ended.text, "imported 2 keys as hashes named user:{id}\n");
+    server.wire().exchange("HMGET user:1 id zip type; HLEN user:1; HKEYS user:2", "*3 1 007 list; :4; *2 id name");
+    let expected = export(&server, "jsonl");
+    let variants = [
+        "id;name;zip;type;\n1;Zoë, A;007;list;\n;;;;\n2;Bob;;;\n",
+        "id , name, zip, type\n1, \"Zoë, A\", 007, list\n2, Bob, \"\", \n",
+    ];
+    for input in variants.map(Vec::from).into_iter().chain(saved_forms(csv)) {
+        assert_eq!(imported(&server, &key, &input), expected, "{}", input.escape_ascii());
+    }
+    server.wire().say("FLUSHALL");
+    for (input, cause) in [
+        ("id,a\n1,x\n,y\n", "line 3 (byte 9): the row has data but no `ID`"),
+        ("id,a\n1.2E+15,x\n", "scientific notation"),
+        ("id,a,a\n1,x,y\n", "repeats the column `a`"),
+        ("id,a,\n1,x,y\n", "its column has no name"),
+        ("nr,a\n1,x\n", "has no column `ID`"),
+        ("Users,,\nid,a,b\n1,x,y\n", "remove any title"),
+        (r#"{"id":1}"#, "need CSV"),
+    ] {
+        assert_refused(piped(&server, &["import", key[0], key[1]], input), cause);
+    }
+    assert_refused(piped(&server, &["import"], csv), "store each row as a hash with --key");
+    server.wire().exchange("DBSIZE", ":0");
+}
+
+#[test]
 fn compressed_input_is_named() {
     let _watchdog = Watchdog::minutes(5, "compressed_input_is_named");
     let (server, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());

@@ -8,8 +8,8 @@ use rustix::termios::{self, OptionalActions, Termios};
 use std::io::{self, ErrorKind, Write};
 use std::process::{Child, Command, Stdio};
 
-/// The options of `less`: quit if the text fits, pass colors, do not wrap lines, and leave the text on the screen.
-const LESS_OPTIONS: &str = "FRSX";
+/// The options of `less`: quit if the text fits, pass colors, and leave the text on the screen.
+const LESS_OPTIONS: &str = "FRX";
 
 /// The output of one request. After the user quits the pager, writes are discarded, so that the request still reports
 /// its errors, and `flush` fails with `BrokenPipe`, so that a stream can end early.

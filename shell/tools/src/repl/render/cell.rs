@@ -21,12 +21,11 @@ pub enum Cell {
 }
 
 impl Cell {
-    /// Formats the cell on one line, with unprintable data as `X'..'`. Text after `max_chars` characters may be
-    /// omitted.
-    pub fn to_text(&self, max_chars: Option<usize>, now_ms: u64) -> String {
+    /// Formats the cell on one line, with unprintable data as `X'..'`.
+    pub fn to_text(&self, now_ms: u64) -> String {
         match self {
-            Cell::Bytes(bytes) => bytes_text(bytes, max_chars),
-            Cell::Text(text) | Cell::Decimal(text) => bytes_text(text.as_bytes(), max_chars),
+            Cell::Bytes(bytes) => bytes_text(bytes),
+            Cell::Text(text) | Cell::Decimal(text) => bytes_text(text.as_bytes()),
             Cell::Integer(number) => number.to_string(),
             Cell::Expires(None) => "never".to_string(),
             Cell::Expires(Some(at_ms)) => time_left(*at_ms, now_ms),
@@ -55,12 +54,12 @@ impl Cell {
 }
 
 /// Formats printable text on one line, escaping `\n`, `\r` and `\t`. Other bytes become a hexadecimal literal.
-fn bytes_text(bytes: &[u8], max_chars: Option<usize>) -> String {
+fn bytes_text(bytes: &[u8]) -> String {
     let is_text = |character| is_printable(character) || matches!(character, '\n' | '\r' | '\t');
     match std::str::from_utf8(bytes) {
         Ok(text) if text.chars().all(is_text) => {
             let mut line = String::new();
-            for character in text.chars().take(max_chars.unwrap_or(usize::MAX)) {
+            for character in text.chars() {
                 match character {
                     '\n' => line.push_str("\\n"),
                     '\r' => line.push_str("\\r"),
@@ -70,11 +69,7 @@ fn bytes_text(bytes: &[u8], max_chars: Option<usize>) -> String {
             }
             line
         }
-        _ => {
-            // Each byte takes two digits, so the result has at least `max_chars` characters.
-            let shown = max_chars.and_then(|max| bytes.get(..max)).unwrap_or(bytes);
-            format!("X'{}'", hexadecimal(shown))
-        }
+        _ => format!("X'{}'", hexadecimal(bytes)),
     }
 }
 
@@ -132,7 +127,7 @@ mod tests {
     use super::{Cell, json_string, time_left};
 
     fn text(bytes: &[u8]) -> String {
-        Cell::Bytes(bytes.to_vec()).to_text(None, 0)
+        Cell::Bytes(bytes.to_vec()).to_text(0)
     }
 
     #[test]
@@ -144,12 +139,6 @@ mod tests {
         assert_eq!(text(b"\xff"), "X'ff'");
         assert_eq!(text(b""), "");
         assert_eq!(text("\u{202e}".as_bytes()), "X'e280ae'");
-    }
-
-    #[test]
-    fn long_cells_are_formatted_only_to_limit() {
-        assert_eq!(Cell::Bytes(vec![b'a'; 1 << 20]).to_text(Some(3), 0), "aaa");
-        assert_eq!(Cell::Bytes(vec![0; 1 << 20]).to_text(Some(3), 0), "X'000000'");
     }
 
     #[test]

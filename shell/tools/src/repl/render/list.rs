@@ -35,7 +35,7 @@ pub fn write_list(grid: &Grid, before: Option<usize>, now_ms: u64, out: &mut dyn
         writeln!(out, "{}", grid.columns.join("|"))?;
     }
     for row in &grid.rows {
-        let row: Vec<String> = row.iter().map(|cell| cell.to_text(None, now_ms)).collect();
+        let row: Vec<String> = row.iter().map(|cell| cell.to_text(now_ms)).collect();
         writeln!(out, "{}", row.join("|"))?;
     }
     Ok(())
@@ -47,7 +47,7 @@ pub fn write_vertical(grid: &Grid, before: Option<usize>, now_ms: u64, out: &mut
     for (row, number) in grid.rows.iter().zip(before.unwrap_or(0) + 1..) {
         writeln!(out, "-- row {number}")?;
         for (column, cell) in grid.columns.iter().zip(row) {
-            writeln!(out, "{column:width$} | {}", cell.to_text(None, now_ms))?;
+            writeln!(out, "{column:width$} | {}", cell.to_text(now_ms))?;
         }
     }
     Ok(())

@@ -14,15 +14,25 @@ pub struct Printer {
     in_terminal: bool,
     now_ms: u64,
     table: Table,
+    /// Whether a page was too wide for the table, so that the rows from there on are vertical.
+    is_wide: bool,
     /// The number of rows printed, or `None` before the header.
     rows: Option<usize>,
     names: list::Names,
 }
 
 impl Printer {
-    /// Starts a result. Tables are fitted to `width`, and expiries are relative to `now_ms`.
+    /// Starts a result. Rows that are wider than `width` are shown vertically, and expiries are relative to `now_ms`.
     pub fn new(mode: Mode, in_terminal: bool, width: Option<usize>, now_ms: u64) -> Printer {
-        Printer { mode, in_terminal, now_ms, table: Table::new(width), rows: None, names: list::Names::ForPrograms }
+        Printer {
+            mode,
+            in_terminal,
+            now_ms,
+            table: Table::new(width),
+            is_wide: false,
+            rows: None,
+            names: list::Names::ForPrograms,
+        }
     }
 
     /// Makes CSV and JSON keep the names of the columns, which the user has chosen.
@@ -52,7 +62,7 @@ impl Printer {
             (View::Caption(..), Mode::Csv | Mode::Raw | Mode::Json | Mode::List) => Ok(()),
             (View::Caption(text, Cell::Expires(None)), _) => writeln!(out, "{text}"),
             (View::Caption(text, expiry), _) => {
-                writeln!(out, "{text}, expires in {}", expiry.to_text(None, self.now_ms))
+                writeln!(out, "{text}, expires in {}", expiry.to_text(self.now_ms))
             }
             (View::Warning(text), _) if self.in_terminal => writeln!(out, "warning: {}", sanitize(text)),
             // The session prints these on stderr.
@@ -87,15 +97,15 @@ impl Printer {
         let before = self.rows;
         self.rows = Some(self.rows() + grid.rows.len());
         match self.mode {
-            Mode::Table => {
-                let most = self.table.max_cell_chars();
-                let rows = grid
-                    .rows
-                    .iter()
-                    .map(|row| row.iter().map(|cell| (cell.to_text(most, self.now_ms), cell.is_number())).collect());
-                self.table.write(&grid.columns, rows.collect(), out)
+            Mode::Table if !self.is_wide => {
+                let cells = |row: &Vec<Cell>| row.iter().map(|it| (it.to_text(self.now_ms), it.is_number())).collect();
+                self.is_wide = !self.table.write(&grid.columns, grid.rows.iter().map(cells).collect(), out)?;
+                match self.is_wide {
+                    true => self.table.finish(out).and_then(|()| list::write_vertical(grid, before, self.now_ms, out)),
+                    false => Ok(()),
+                }
             }
-            Mode::Vertical => list::write_vertical(grid, before, self.now_ms, out),
+            Mode::Table | Mode::Vertical => list::write_vertical(grid, before, self.now_ms, out),
             Mode::Csv | Mode::Raw => list::write_csv(grid, self.names, before, self.mode, self.in_terminal, out),
             Mode::List => list::write_list(grid, before, self.now_ms, out),
             Mode::Json => list::write_json(grid, self.names, before, out),
@@ -106,7 +116,7 @@ impl Printer {
     ///
     /// # Errors
     /// Fails if the write fails.
-    pub fn finish(self, is_counted: bool, out: &mut dyn Write) -> io::Result<()> {
+    pub fn finish(mut self, is_counted: bool, out: &mut dyn Write) -> io::Result<()> {
         self.table.finish(out)?;
         match (self.mode, self.rows()) {
             (Mode::Table, 1) if is_counted => writeln!(out, "(1 row)"),
@@ -114,10 +124,6 @@ impl Printer {
             (Mode::Vertical, 0) => writeln!(out, "(0 rows)"),
             (Mode::Json, _) => writeln!(out, "]"),
             _ => Ok(()),
-        }?;
-        match self.table.has_cut_cells() {
-            true => writeln!(out, "Cells that end in … are cut. Type .mode vertical to see them whole."),
-            false => Ok(()),
         }
     }
 }
@@ -125,7 +131,6 @@ impl Printer {
 #[cfg(test)]
 mod tests {
     use super::{Cell, Grid, Mode, Printer, View};
-    use unicode_width::UnicodeWidthStr;
 
     #[test]
     fn pages_look_like_one_result() {
@@ -176,14 +181,20 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_truncated_only_in_terminal() {
-        let value = vec![b'x'; 10_000];
-        assert!(shown(&value, Some(60)).contains(".mode vertical") && !shown(b"x", Some(60)).contains(".mode"));
-        for line in shown(&value, Some(60)).lines().filter(|line| !line.contains(".mode")) {
-            assert!(line.width() <= 60, "{line}");
+    fn rows_that_do_not_fit_are_vertical_and_whole() {
+        assert_eq!(shown(b"Ann", Some(42)), shown(b"Ann", None));
+        let vertical = "-- row 1\nkey        | user:1\nvalue      | Ann\nrevision   | 65536\nexpires in | 1m 0s\n";
+        assert_eq!(shown(b"Ann", Some(41)), format!("{vertical}(1 row)\n"));
+        assert!(shown("日".repeat(20).as_bytes(), Some(70)).starts_with("-- row 1"));
+
+        let (mut printer, mut out) = (Printer::new(Mode::Table, true, Some(8), 0), Vec::new());
+        for text in ["a", "too wide", "b"] {
+            let grid = Grid { columns: vec!["k".into()], rows: vec![vec![Cell::Text(text.into())]], counted: true };
+            printer.page(&grid, &mut out).unwrap();
         }
-        assert!(shown(&value, Some(60)).contains('…'));
-        assert!(shown(&value, None).contains(&"x".repeat(10_000)));
+        printer.finish(true, &mut out).unwrap();
+        let end = "│ a │\n└───┘\n-- row 2\nk | too wide\n-- row 3\nk | b\n(3 rows)\n";
+        assert!(String::from_utf8(out).unwrap().ends_with(end));
     }
 
     #[test]

@@ -119,6 +119,7 @@ fn view(kind: Option<&StatementKind>, reply: &Reply) -> View {
             Grid::one("revision", Cell::Integer(*number))
         }
         (Some(StatementKind::Delete), Reply::Integer(number)) => Grid::one("deleted", Cell::Integer(*number)),
+        (Some(StatementKind::Expire), Reply::Integer(number)) => Grid::one("updated", Cell::Integer(*number)),
         (Some(StatementKind::Count), Reply::Integer(number)) => Grid::one("count", Cell::Integer(*number)),
         (Some(_), Reply::Integer(number)) => Grid::one("value", Cell::Integer(*number)),
         (_, Reply::Map(pairs)) => View::Grid(pairs_grid(pairs)),
@@ -323,7 +324,7 @@ fn maps_grid(maps: &[Reply]) -> Grid {
     for map in maps {
         let Reply::Map(pairs) = map else { continue };
         for (name, _) in pairs {
-            let name = cell(name).to_text(None, 0);
+            let name = cell(name).to_text(0);
             if !columns.contains(&name) {
                 columns.push(name);
             }
@@ -331,7 +332,7 @@ fn maps_grid(maps: &[Reply]) -> Grid {
     }
     let value_of = |map: &Reply, column: &String| {
         match map {
-            Reply::Map(pairs) => pairs.iter().find(|(name, _)| cell(name).to_text(None, 0) == *column),
+            Reply::Map(pairs) => pairs.iter().find(|(name, _)| cell(name).to_text(0) == *column),
             _ => None,
         }
         .map_or(Cell::Null, |(_, value)| cell(value))

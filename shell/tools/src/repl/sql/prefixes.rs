@@ -163,7 +163,7 @@ mod tests {
                 contents,
             });
         }
-        let line = |row: Vec<Cell>| Vec::from_iter(row.iter().map(|cell| cell.to_text(None, 0))).join(" ");
+        let line = |row: Vec<Cell>| Vec::from_iter(row.iter().map(|cell| cell.to_text(0))).join(" ");
         prefixes.into_grid().rows.into_iter().map(line).collect()
     }
 

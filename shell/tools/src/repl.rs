@@ -17,8 +17,10 @@ mod hot;
 mod input_history;
 mod interactive;
 mod interrupt;
+mod job_keys;
 mod keys;
 mod mistakes;
+mod output;
 mod pager;
 mod queues;
 mod redirect;
@@ -94,8 +96,8 @@ pub enum ShellError {
     /// A statement exceeds the buffer limit.
     #[error("a statement is not terminated within {} MiB", MAX_HELD_LEN >> 20)]
     Endless,
-    /// A script ends inside a statement that deletes a range.
-    #[error("the input ends in a DELETE WHERE without ;, so it may be truncated; the statement was not run")]
+    /// A script ends inside a statement that changes the keys that meet its conditions.
+    #[error("the input ends in an UPDATE or DELETE WHERE without ;, so it may be truncated; the statement was not run")]
     Unterminated,
     /// The output cannot be written.
     #[error("cannot write the results")]

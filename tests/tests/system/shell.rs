@@ -15,6 +15,8 @@ mod queues;
 #[cfg(feature = "second-tier")]
 mod ranges;
 #[cfg(feature = "second-tier")]
+mod repairs;
+#[cfg(feature = "second-tier")]
 mod scans;
 #[cfg(feature = "second-tier")]
 mod sql;

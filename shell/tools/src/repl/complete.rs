@@ -28,12 +28,20 @@ pub fn completions(text: &str, keys: KeySource<'_>) -> Option<(usize, Vec<String
     let candidates = match unit.first().map(|first| syntax::language(first.text)) {
         None if typed.text.is_empty() => return None,
         None => matching(&typed, first_words().chain(DOT_COMMANDS)),
-        Some(Language::Statement) if unit.iter().any(Token::starts_query) => in_query(&unit, &typed, keys)?,
+        Some(Language::Statement) if is_sql(&unit) => in_query(&unit, &typed, keys)?,
         Some(Language::Statement) => in_statement(&unit, &typed, keys)?,
         Some(Language::Command) => in_command(&unit, &typed, keys)?,
         Some(Language::Dot) => in_dot_command(&unit, &typed)?,
     };
     Some((typed.start, candidates))
+}
+
+/// Returns whether the tokens after these belong to a query, or to the table or the conditions of a change.
+fn is_sql(unit: &[Token<'_>]) -> bool {
+    let has_conditions = unit.iter().skip(2).any(|token| token.is_any(&["WHERE"]));
+    unit.iter().any(Token::starts_query)
+        || matches!(unit, [first, second, ..] if first.is_any(&["DELETE"]) && second.is_any(&["FROM"]))
+        || matches!(unit, [first, ..] if first.is_any(&["UPDATE"]) && has_conditions)
 }
 
 fn first_words() -> impl Iterator<Item = &'static str> {
@@ -77,7 +85,7 @@ fn in_query(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> Optio
         Vec::from_iter(parts.iter().map(pattern))
     };
     let named = |start: &str| {
-        let names = functions.iter().map(|name| format!("{name}(")).chain(["keys".to_string()]);
+        let names = functions.iter().map(|name| format!("{name}(")).chain(["keys", "queues"].map(String::from));
         Vec::from_iter(names.filter(|name| name.starts_with(&start.to_ascii_lowercase())))
     };
     Some(match typed.kind {
@@ -151,6 +159,7 @@ fn in_dot_command(unit: &[Token<'_>], typed: &Token<'_>) -> Option<Vec<String>> 
     let choices = match command.text {
         ".help" => return Some(matching(typed, first_words())),
         ".mode" => Mode::ALL.map(Mode::name).to_vec(),
+        ".output" => vec!["stdout"],
         ".pager" | ".timing" => vec!["off", "on"],
         _ => return None,
     };
@@ -230,6 +239,11 @@ mod tests {
             ("SELECT 1 FROM list('us", "'user:"),
             ("DELETE WHERE KEY IN (SELECT key FROM hash('user:", "'user:1' 'user:2'"),
             ("SELECT a FROM keys gr", "group"),
+            ("SELECT * FROM q", "queues"),
+            ("DELETE FROM 'us", "'user:%'"),
+            ("UPDATE 'user:%' SET a = 1 WHERE b EXI", "EXISTS"),
+            ("UPDATE 'user:1' EXP", "EXPIRE"),
+            (".o", ".output"),
             ("GET none", ""),
         ] {
             assert_eq!(candidates(text).as_deref(), Some(expected), "{text}");

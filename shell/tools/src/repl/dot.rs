@@ -16,6 +16,8 @@ pub enum DotCommand {
     Help(Option<String>),
     /// `.read FILE`
     Read(PathBuf),
+    /// `.output [FILE]`; no file stands for stdout.
+    Output(Option<PathBuf>),
     /// `.quit` or `.exit`
     Quit,
     /// `.mode NAME`
@@ -33,8 +35,8 @@ pub enum DotCommand {
 }
 
 /// Names that the editor completes.
-pub const DOT_COMMANDS: [&str; 9] =
-    [".help", ".mode", ".pager", ".quit", ".read", ".tables", ".timing", ".use", ".watch"];
+pub const DOT_COMMANDS: [&str; 10] =
+    [".help", ".mode", ".output", ".pager", ".quit", ".read", ".tables", ".timing", ".use", ".watch"];
 
 /// Parses a line that starts with a dot. The error describes the expected input.
 pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
@@ -44,11 +46,10 @@ pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
         [".help"] => Ok(DotCommand::Help(None)),
         [".help", topic, ..] => Ok(DotCommand::Help(Some((*topic).to_string()))),
         [".read"] => Err("expected .read FILE".to_string()),
-        [".read", ..] => {
-            let path = PathBuf::from(OsStr::from_bytes(argument(line.strip_prefix(b".read").unwrap_or(line))));
-            skink_protocol::files::check_local_path(&path).map_err(|error| error.to_string())?;
-            Ok(DotCommand::Read(path))
-        }
+        [".read", ..] => path(line.strip_prefix(b".read").unwrap_or(line)).map(DotCommand::Read),
+        [".output"] | [".output", "stdout" | "off"] => Ok(DotCommand::Output(None)),
+        [".output", first, ..] if first.starts_with(['|', '>']) => Err("expected .output FILE".to_string()),
+        [".output", ..] => path(line.strip_prefix(b".output").unwrap_or(line)).map(|it| DotCommand::Output(Some(it))),
         [".quit" | ".exit"] => Ok(DotCommand::Quit),
         [".tables"] => Ok(DotCommand::Tables(b"%".into())),
         [".tables", ..] => Ok(DotCommand::Tables(argument(line.strip_prefix(b".tables").unwrap_or(line)).into())),
@@ -87,6 +88,12 @@ fn argument(rest: &[u8]) -> &[u8] {
         [b'\'', inner @ .., b'\''] | [b'"', inner @ .., b'"'] => inner,
         bare => bare,
     }
+}
+
+/// Takes the rest of a line as a local path.
+fn path(rest: &[u8]) -> Result<PathBuf, String> {
+    let path = PathBuf::from(OsStr::from_bytes(argument(rest)));
+    skink_protocol::files::check_local_path(&path).map(|()| path.clone()).map_err(|error| error.to_string())
 }
 
 fn mode(name: &str) -> Option<Mode> {

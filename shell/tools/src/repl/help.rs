@@ -8,9 +8,10 @@ Ask questions in SQLite's SQL. A quoted key or LIKE pattern is a table, and a ha
   .tables [PATTERN]                           lists the prefixes of the keys, with their types, counts and sizes
   DESCRIBE 'user:%';                          shows a table's columns, from a sample
   SELECT city, count(*) FROM 'user:%' WHERE age > 26 GROUP BY city ORDER BY 2 DESC;
-  SELECT value ->> 'class' FROM list('jobs'); reads JSON; also hash(), set(), zset(), stream(), and the table keys
-  UPDATE WHERE KEY IN (SELECT key FROM 'user:%' WHERE city = 'Oslo') SET country = 'NO';
-  DELETE WHERE KEY IN (SELECT key FROM 'session:%' WHERE value ->> 'user' = 'ann');
+  SELECT value ->> 'class' FROM list('jobs'); reads JSON; also hash(), set(), zset(), stream(), keys and queues
+  UPDATE 'user:%' SET email = lower(email), note = NULL WHERE city = 'Oslo';
+  UPDATE 'session:%' EXPIRE 1h WHERE expires_at_ms IS NULL;
+  DELETE FROM 'session:%' WHERE value ->> 'user' = 'ann';
   .help sql                                   explains tables and types, with more examples
 Statements end with a semicolon. Keywords are case-insensitive; strings are 'quoted' or hex, as in X'00ff':
   CREATE 'user:1' = 'Ann' [EXPIRE 60s];       fails if the key exists
@@ -22,6 +23,7 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   READ STALE 'user:1';                        reads this replica's local state, which may lag
   COUNT [WHERE KEY LIKE 'user:%'];
   UPDATE 'user:1' = 'Bob' [EXPIRE 60s | EXPIRE NEVER] [IF VALUE = 'Ann' | IF REVISION = 42];
+  UPDATE 'user:1' EXPIRE 60s | EXPIRE NEVER;  changes only the expiry, of any type; also takes IF REVISION
   UPSERT 'visits' = 5;                        creates or updates; a number is stored as its text
   DELETE 'user:1' [IF VALUE = 'Bob'];
   DELETE WHERE KEY LIKE 'tmp:%' [LIMIT 10];   atomic; fails if more than 65536 keys match
@@ -49,6 +51,7 @@ Any other line is a Redis command: GET user:1, HSET cart:1 apples 3, INFO, SCAN 
 Tab completes keywords, commands, keys and tables.
 Shell commands:
   .mode table|vertical|list|csv|raw|json      sets the output format
+  .output [FILE]                              writes results to FILE, such as users.csv, or to the screen again
   .pager on|off                               shows long results in $PAGER, or prints them
   .read FILE                                  runs a script, and stops at its first error
   .timing on|off                              shows or hides the elapsed time
@@ -69,6 +72,7 @@ Tables, and their columns:
   zset('schedule')     key, member, score
   hash('config')       key, field, value
   stream('events')     key, id, and the fields of the entries
+  queues               the rows of SHOW QUEUES: db, library, queue, waiting, delayed, active, failed, ...
 A missing field is NULL. A quoted literal is compared with the text, so version = '1.10' misses 1.1. A number is
 compared by value, so price = 19.9 finds 19.90, and age > 26 skips 'unknown'. Values are printed as they are stored.
 LIKE and patterns respect case. Start a pattern with a prefix, because only that limits the keys that are read.
@@ -78,8 +82,10 @@ Examples. In the first, a BullMQ job that succeeded on a retry has both a failed
   SELECT type, count(*), sum(bytes) FROM keys WHERE key LIKE 'session:%' GROUP BY 1;
   SELECT u.name, sum(o.total) FROM 'order:%' o JOIN 'user:%' u ON u.key = 'user:' || o.user GROUP BY 1;
   SELECT member ->> 'class', datetime(score, 'unixepoch') FROM zset('retry') LIMIT 10;
-UPDATE and DELETE WHERE KEY IN (SELECT key ...) show the number of keys and ask first. They skip keys that have
-changed since the query, and are not atomic.
+UPDATE and DELETE FROM take a pattern if they have WHERE, so write WHERE true for all its keys. They show the number of
+keys and ask first, skip keys that have changed since the query, and are not atomic. SET field = NULL removes a field.
+  UPDATE 'doc:%' SET value = json_set(value, '$.state', 'done') WHERE value ->> 'state' = 'closed';
+  DELETE WHERE KEY IN (SELECT 'user:' || member FROM set('banned'));
 ";
 
 /// Returns the overview, or the help on `topic`. The error says that the topic is unknown.

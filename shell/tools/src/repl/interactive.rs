@@ -195,6 +195,7 @@ impl Terminal {
                 (Some(name), _) => format!(", on shard {name} only"),
             };
             let effect = mistakes::destructive_effect(&unit).map(|effect| format!("{effect}{place}"));
+            session.warn_of_job_keys(&unit);
             let is_confirmed = effect.map_or(Ok(true), |effect| self.confirm(&effect))?;
             let confirm = &mut |effect: &str| self.confirm(effect);
             let outcome = match is_confirmed {
@@ -211,7 +212,7 @@ impl Terminal {
                 }
                 Ok(Outcome::Failed) => {}
                 Ok(Outcome::Quit) => return Ok(Outcome::Quit),
-                Err(error @ ShellError::Output(_)) => return Err(error),
+                Err(error @ ShellError::Output(_)) if !session.has_output_file() => return Err(error),
                 // The next request reconnects.
                 Err(error) => report::print(&error),
             }

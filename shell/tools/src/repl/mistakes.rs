@@ -4,7 +4,7 @@
 
 use super::split::{STATEMENT_KEYWORDS, Unit, is_escape};
 use bytes::Bytes;
-use skink_commands::command::{Action, Command, DatabaseCommand};
+use skink_commands::command::{Action, Command, DatabaseCommand, RangeQuery};
 use skink_protocol::redis::table;
 use skink_protocol::resp::split_inline;
 use skink_protocol::statement::{Limits, Statement, StatementError, is_printable, parse_script};
@@ -21,14 +21,8 @@ const SQL_HINTS: [(&[&str], &str); 18] = [
     (&["USE", "SHOW DATABASES", "CREATE DATABASE"], USE_HINT),
     (&["INSERT", "REPLACE", "UPSERT INTO"], "write a key with CREATE 'key' = 'value'; or CREATE 'key' SET field = 1;"),
     (&["UPDATE _ SET _ = NULL"], "remove a field with DELETE field FROM 'key';"),
-    (
-        &["UPDATE _ SET"],
-        "write UPDATE 'key' SET field = 1; or UPDATE WHERE KEY IN (SELECT key FROM 'user:%') SET field = 1;",
-    ),
-    (
-        &["DELETE FROM", "DELETE *"],
-        "write DELETE 'a', 'b'; or DELETE WHERE KEY IN (SELECT key FROM 'user:%' WHERE ...);",
-    ),
+    (&["UPDATE _ SET"], "write UPDATE 'key' SET field = 1; or UPDATE 'user:%' SET field = 1 WHERE ...;"),
+    (&["DELETE FROM", "DELETE *"], "write DELETE 'a', 'b'; or DELETE FROM 'user:%' WHERE ...;"),
     (&["DEL FROM _"], "delete keys with DELETE 'a', 'b'; quote 'FROM' if it is a key"),
     (&["DEL WHERE _", "UNLINK WHERE _"], "delete a range with DELETE WHERE KEY ..; quote 'WHERE' if it is a key"),
     (&["DROP", "TRUNCATE"], "DELETE WHERE KEY LIKE 'prefix%'; deletes keys, and FLUSHDB empties a database"),
@@ -156,13 +150,22 @@ pub fn parse_all(text: &[u8]) -> Result<Vec<Statement>, StatementError> {
     parse_script(text, no_limits())
 }
 
-fn effect_of_statements(text: &[u8]) -> Option<&'static str> {
-    let deletes_range = |command: &Command| matches!(command.action, Action::Database(DatabaseCommand::DeleteRange(_)));
-    let is_destructive = |statement: &Statement| match statement {
-        Statement::Command { command, .. } => command.parts().iter().any(deletes_range),
-        _ => false,
+/// Returns the range of each `DELETE WHERE` in a text.
+pub fn deleted_ranges(text: &[u8]) -> Vec<RangeQuery> {
+    let statements = parse_all(text).unwrap_or_default();
+    let parts = statements.iter().flat_map(|statement| match statement {
+        Statement::Command { command, .. } => command.parts(),
+        _ => &[],
+    });
+    let range = |part: &Command| match &part.action {
+        Action::Database(DatabaseCommand::DeleteRange(query)) => Some(query.clone()),
+        _ => None,
     };
-    parse_all(text).ok()?.iter().any(is_destructive).then_some("deletes the keys that match")
+    parts.filter_map(range).collect()
+}
+
+fn effect_of_statements(text: &[u8]) -> Option<&'static str> {
+    (!deleted_ranges(text).is_empty()).then_some("deletes the keys that match")
 }
 
 fn effect_of_command(command: &[u8]) -> Option<&'static str> {

@@ -3,6 +3,7 @@
 use super::mistakes::destructive_effect;
 use super::session::{Origin, Outcome, Session};
 use super::split::{Splitter, Unit};
+use super::sql::Request;
 use super::{MAX_HELD_LEN, ShellError};
 use skink_protocol::files::text::TextReader;
 use std::io::{BufReader, ErrorKind, Read, Write};
@@ -45,9 +46,11 @@ impl Source<'_> {
     }
 }
 
-/// Returns whether `unit` is a `DELETE WHERE` without its `;`. Losing the end of one makes it delete more keys.
-fn is_open_ended_deletion(unit: &Unit) -> bool {
-    matches!(unit, Unit::Statement(text) if !text.ends_with(b";")) && destructive_effect(unit).is_some()
+/// Returns whether `unit` is a write with `WHERE`, but without its `;`. If its end is lost, it changes more keys.
+fn is_open_ended(unit: &Unit) -> bool {
+    let Unit::Statement(text) = unit else { return false };
+    let is_change = || matches!(Request::of(text), Ok(Some(request)) if request.is_open_ended());
+    !text.ends_with(b";") && (destructive_effect(unit).is_some() || is_change())
 }
 
 /// Runs `text` to its end, to the first error, or to `.quit`.
@@ -72,9 +75,10 @@ pub fn run(
         let is_finished = len == 0;
         while let Some(unit) = if is_finished { splitter.finish() } else { splitter.next_unit() } {
             let line = splitter.line();
-            if is_finished && source.may_be_truncated() && is_open_ended_deletion(&unit) {
+            if is_finished && source.may_be_truncated() && is_open_ended(&unit) {
                 return Err(source.locate(line, ShellError::Unterminated));
             }
+            session.warn_of_job_keys(&unit);
             match session
                 .run(&unit, source.origin(line), &mut |_| Ok(true), out)
                 .map_err(|error| source.locate(line, error))?

@@ -6,7 +6,9 @@
 use super::block::{self, Block, Step};
 use super::connection::{Connection, Resend};
 use super::dot::{self, DotCommand};
+use super::job_keys::JobKeys;
 use super::mistakes::{self, parse_all};
+use super::output::OutputFile;
 use super::render::{Mode, Printer, View, reply_json, reply_of_command, views};
 use super::scope::Scope;
 use super::script::{self, Source};
@@ -20,7 +22,7 @@ use bytes::Bytes;
 use skink_commands::key::Space;
 use skink_protocol::redis::{self, Flags, table};
 use skink_protocol::resp::{Arguments, ProtocolError, split_inline};
-use skink_protocol::statement::{self, Limits, Statement, StatementError, parse_script};
+use skink_protocol::statement::{self, Limits, Statement, StatementError, StatementKind, parse_script};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
@@ -71,7 +73,7 @@ pub struct Settings {
     pub pager: bool,
     /// Whether the output is a terminal, which must not receive control characters from values.
     pub in_terminal: bool,
-    /// Whether to truncate tables to the terminal's width.
+    /// Whether rows that are wider than the terminal are shown vertically.
     pub fit_terminal: bool,
 }
 
@@ -91,6 +93,8 @@ pub enum Outcome {
 pub struct Session {
     connection: Connection,
     settings: Settings,
+    /// Where results go in place of stdout.
+    output: Option<OutputFile>,
     block: Block,
     /// Number of `.read` commands in progress.
     read_depth: usize,
@@ -103,7 +107,15 @@ pub struct Session {
 impl Session {
     /// Starts a session on `connection`.
     pub fn new(connection: Connection, settings: Settings) -> Session {
-        Session { connection, settings, block: Block::Closed, read_depth: 0, watchable: None, doubted_database: None }
+        Session {
+            connection,
+            settings,
+            output: None,
+            block: Block::Closed,
+            read_depth: 0,
+            watchable: None,
+            doubted_database: None,
+        }
     }
 
     /// Returns the session's connection.
@@ -119,6 +131,26 @@ impl Session {
     /// Returns whether the user wants long results in a pager.
     pub fn uses_pager(&self) -> bool {
         self.settings.pager
+    }
+
+    /// Returns whether results go to a file.
+    pub fn has_output_file(&self) -> bool {
+        self.output.is_some()
+    }
+
+    /// Warns if a unit is a `DELETE WHERE` that covers keys of a job library. A change by a query warns by itself.
+    pub fn warn_of_job_keys(&mut self, unit: &Unit) {
+        let Unit::Statement(text) = unit else { return };
+        let may_delete = text.get(..6).is_some_and(|word| word.eq_ignore_ascii_case(b"DELETE"));
+        let ranges = if may_delete { mistakes::deleted_ranges(text) } else { Vec::new() };
+        // If the connection fails, the statement reports that.
+        if !ranges.is_empty()
+            && !self.connection.is_in_transaction()
+            && let Ok(mut job_keys) = JobKeys::ask(&mut self.connection)
+        {
+            ranges.iter().for_each(|range| job_keys.note_range(range));
+            job_keys.warn();
+        }
     }
 
     /// Ends the input, failing if a transaction is still open.
@@ -149,18 +181,20 @@ impl Session {
             );
             return self.refuse(&problem, origin);
         }
+        let mut file = self.output.as_ref().map(OutputFile::writer);
+        let results: &mut dyn Write = if let Some(file) = &mut file { file } else { &mut *out };
         let outcome = match unit {
             Unit::Statement(_) if self.connection.is_in_transaction() => {
                 return self.refuse(STATEMENT_IN_MULTI, origin);
             }
             Unit::Statement(text) if let Some(request) = sql::Request::of(text).transpose() => match request {
                 _ if self.block.is_open() => return self.refuse(QUERY_IN_BLOCK, origin),
-                Ok(request) => self.query(&request, &origin, confirm, out)?,
+                Ok(request) => self.query(&request, &origin, confirm, results)?,
                 Err(error) => origin.failed(&query_error(error, text, &origin)),
             },
             Unit::Statement(text) => match self.block.add(text) {
-                None => self.statement(text, &origin, out)?,
-                Some(Step::Complete(text)) => self.statement(&text, &origin, out)?,
+                None => self.statement(text, &origin, results)?,
+                Some(Step::Complete(text)) => self.statement(&text, &origin, results)?,
                 Some(Step::Queued) => return Ok(Outcome::Done),
                 Some(Step::Invalid(error)) => origin.failed(&format!("SYNTAX {}", explain(error, text, &origin))),
                 Some(Step::Refused(error)) => origin.failed(&error),
@@ -185,7 +219,7 @@ impl Session {
                 Ok(words) if redis::find(&words).is_ok_and(|command| command.name == "monitor") => {
                     return self.refuse(NO_MONITOR, origin);
                 }
-                Ok(words) => self.command(&words, line, &origin, out)?,
+                Ok(words) => self.command(&words, line, &origin, results)?,
             },
             Unit::Dot(line) => return self.dot(dot::parse(line), origin, out),
             Unit::UnclosedComment => {
@@ -193,6 +227,7 @@ impl Session {
                     .refuse("SYNTAX a /* comment has no closing */; quote an argument that starts with /*", origin);
             }
         };
+        file.map_or(Ok(()), |mut file| file.flush()).map_err(ShellError::Output)?;
         if self.settings.timing && outcome != Outcome::Quit {
             writeln!(out, "{}", format_elapsed(started.elapsed())).map_err(ShellError::Output)?;
         }
@@ -255,9 +290,15 @@ impl Session {
                 cursor::stream(&mut self.connection, text, parsed.iter().flatten().next(), printer, out)?;
                 return self.print(Vec::from_iter(warning), origin, out);
             }
-            return Ok(origin.failed(&with_location(error, parsed.map_err(|error| explain(error, text, origin)))));
+            let error = with_location(error, parsed.map_err(|error| explain(error, text, origin)));
+            return Ok(origin.failed(&with_pattern_hint(error, text)));
         }
         let statements: Vec<Statement> = parsed.unwrap_or_default();
+        if let ([Statement::Command { kind: StatementKind::Expire, .. }], Reply::Integer(0)) = (&statements[..], &reply)
+            && let Some(hint) = sql::pattern_hint(text)
+        {
+            return Ok(origin.failed(&format!("ERR no key was changed\nhint: {hint}")));
+        }
         self.print(views(&statements, &reply).into_iter().chain(warning).collect(), origin, out)
     }
 
@@ -299,7 +340,7 @@ impl Session {
         for view in &views {
             match view {
                 View::Error(error) => outcome = origin.failed(error),
-                View::Warning(text) if !self.settings.in_terminal => report::warn(text),
+                View::Warning(text) if !self.shown().in_terminal => report::warn(text),
                 _ => {}
             }
         }
@@ -331,8 +372,8 @@ impl Session {
                     meant.map_or(error.clone(), |name| format!("{}\nhint: did you mean {name}?", error.trim_end()));
                 return Ok(origin.failed(&statement_syntax_error(line, origin.line).unwrap_or(error)));
             }
-            reply if self.settings.mode == Mode::Json => writeln!(out, "{}", reply_json(reply)),
-            reply => reply_of_command(&arguments, reply, self.settings.mode, self.settings.in_terminal, out),
+            reply if self.shown().mode == Mode::Json => writeln!(out, "{}", reply_json(reply)),
+            reply => reply_of_command(&arguments, reply, self.shown().mode, self.shown().in_terminal, out),
         };
         written.map_err(ShellError::Output)?;
         if let Ok(command) = redis::find(words)
@@ -367,8 +408,17 @@ impl Session {
             Ok(DotCommand::Watch(interval, text)) => return self.watch(interval, &text, origin, out),
             Ok(DotCommand::Tables(pattern)) => {
                 let views = sql::list_tables(&self.connection, pattern).map(|view| vec![view]);
-                return self.finish_query(views, b"", &origin, out);
+                let Some(mut file) = self.output.as_ref().map(OutputFile::writer) else {
+                    return self.finish_query(views, b"", &origin, out);
+                };
+                let outcome = self.finish_query(views, b"", &origin, &mut file)?;
+                return file.flush().map(|()| outcome).map_err(ShellError::Output);
             }
+            Ok(DotCommand::Output(None)) => self.output = None,
+            Ok(DotCommand::Output(Some(path))) => match OutputFile::create(&path) {
+                Ok(file) => self.output = Some(file),
+                Err(error) => return self.refuse(&format!("cannot write {}: {error}", path.display()), origin),
+            },
             Ok(DotCommand::Use(number)) => {
                 self.doubted_database = None;
                 if let Reply::Error(error) =
@@ -378,7 +428,10 @@ impl Session {
                 }
             }
             Ok(DotCommand::Pager(pager)) => self.settings.pager = pager,
-            Ok(DotCommand::Mode(mode)) => self.settings.mode = mode,
+            Ok(DotCommand::Mode(mode)) => {
+                self.settings.mode = mode;
+                self.output.iter_mut().for_each(|file| file.mode = None);
+            }
             Ok(DotCommand::Timing(timing)) => self.settings.timing = timing,
         }
         Ok(Outcome::Done)
@@ -429,7 +482,7 @@ impl Session {
             return self.refuse(".watch repeats one read, outside MULTI; for example: .watch 2 SHOW REPLICAS", origin);
         };
         loop {
-            if !matches!(self.settings.mode, Mode::Csv | Mode::Raw | Mode::Json) {
+            if !matches!(self.shown().mode, Mode::Csv | Mode::Raw | Mode::Json) {
                 let now = humantime::format_rfc3339_seconds(SystemTime::now());
                 writeln!(out, "-- {now}, every {interval:?}; Ctrl-C stops").map_err(ShellError::Output)?;
             }
@@ -446,13 +499,20 @@ impl Session {
         }
     }
 
+    /// Returns the settings for results. A file is no terminal, and its name may choose a format in place of tables.
+    fn shown(&self) -> Settings {
+        let Some(file) = &self.output else { return self.settings };
+        let mode = file.mode.filter(|_| self.settings.mode == Mode::Table).unwrap_or(self.settings.mode);
+        Settings { mode, in_terminal: false, fit_terminal: false, ..self.settings }
+    }
+
     fn printer(&self) -> Printer {
-        Printer::new(self.settings.mode, self.settings.in_terminal, self.width(), now_ms())
+        Printer::new(self.shown().mode, self.shown().in_terminal, self.width(), now_ms())
     }
 
     /// Returns the terminal's width, if results should be fitted to it.
     fn width(&self) -> Option<usize> {
-        if !self.settings.fit_terminal {
+        if !self.shown().fit_terminal {
             return None;
         }
         let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
@@ -515,7 +575,15 @@ fn query_error(error: QueryError, text: &[u8], origin: &Origin) -> String {
             format!("SYNTAX {error}")
         }
         QueryError::Invalid { message, offset: None, hint: Some(hint) } => format!("SYNTAX {message}\nhint: {hint}"),
-        error => error.to_string(),
+        error => with_pattern_hint(error.to_string(), text),
+    }
+}
+
+/// Adds a hint to the error of an `UPDATE` whose key is missing, and looks like a pattern.
+fn with_pattern_hint(error: String, text: &[u8]) -> String {
+    match sql::pattern_hint(text) {
+        Some(hint) if ErrorCode::of(&error) == ErrorCode::NotFound => format!("{error}\nhint: {hint}"),
+        _ => error,
     }
 }
 

@@ -43,11 +43,14 @@ pub use error::QueryError;
 
 use super::ShellError;
 use super::connection::Connection;
+use super::job_keys::JobKeys;
+use super::mistakes::parse_all;
+use super::queues::{self, Listing};
 use super::render::{Cell, Grid, Printer, View};
 use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use catalog::Catalog;
-use change::{Change, Targets};
+use change::{Targets, syntax};
 use describe::Description;
 use key_scan::{KeyScan, Selection};
 use prefixes::Prefixes;
@@ -77,7 +80,10 @@ impl Request {
         // Other statements can be long, so only their start is examined.
         let start = Sql::new(&String::from_utf8_lossy(text.get(..256).unwrap_or(text)));
         let reads_all = start.is_phrase(0, "READ *");
-        if !reads_all && !start.is(0, "SELECT WITH VALUES DESCRIBE DESC") && !Change::is_one(&start) {
+        let may_change = start.is(0, "UPDATE") || start.is(0, "DELETE") && start.is(1, "FROM WHERE");
+        let is_change =
+            may_change && parse_all(text).is_err() && syntax::is_change(&Sql::new(&String::from_utf8_lossy(text)));
+        if !reads_all && !start.is(0, "SELECT WITH VALUES DESCRIBE DESC") && !is_change {
             return Ok(None);
         }
         let sql = Sql::new(std::str::from_utf8(text).map_err(|error| {
@@ -94,7 +100,12 @@ impl Request {
 
     /// Returns whether it changes nothing.
     pub fn is_read(&self) -> bool {
-        !Change::is_one(&self.sql)
+        !self.sql.is(0, "UPDATE DELETE")
+    }
+
+    /// Returns whether it is a change that would be valid, and find more keys, if its end were lost.
+    pub fn is_open_ended(&self) -> bool {
+        syntax::has_conditions(&self.sql)
     }
 
     /// Returns the number in `SELECT 1;`, with which a user of Redis may have meant to switch databases.
@@ -113,7 +124,7 @@ impl Request {
         confirm: Confirm<'_>,
         out: &mut dyn Write,
     ) -> Result<Vec<View>, ShellError> {
-        if Change::is_one(&self.sql) {
+        if !self.is_read() {
             self.change(connection, confirm)
         } else if self.sql.is(0, "DESCRIBE DESC") {
             let mut description = Description::default();
@@ -131,7 +142,7 @@ impl Request {
 
     fn select(
         &self,
-        connection: &Connection,
+        connection: &mut Connection,
         mut printer: Printer,
         out: &mut dyn Write,
     ) -> Result<Vec<View>, ShellError> {
@@ -154,26 +165,42 @@ impl Request {
     /// the warnings.
     fn query(
         &self,
-        connection: &Connection,
+        connection: &mut Connection,
         edits: Edits,
         on_page: &mut dyn FnMut(Page) -> Result<(), ShellError>,
     ) -> Result<(Page, Vec<View>), ShellError> {
-        let (sql, pin) = (self.sql.clone(), pinner(connection));
+        let (sql, queues, pin) = (self.sql.clone(), self.queues(connection)?, pinner(connection));
         let work = move |progress: Arc<Progress>, emit: Emit<'_>| {
-            let catalog = Catalog::new(sql, edits, Some(Box::new(pin)), progress);
+            let catalog = Catalog::new(sql, edits, Some(Box::new(pin)), progress).with_queues(queues);
             query::run(&catalog, Purpose::Show, emit).map(|Finished { last, warnings, .. }| (last, warnings))
         };
         let (last, warnings) = worker::run(connection, work, on_page)?;
         Ok((last, warnings.iter().map(|text| View::Warning(sanitize(text))).collect()))
     }
 
-    fn change(&self, connection: &mut Connection, confirm: Confirm<'_>) -> Result<Vec<View>, ShellError> {
-        let ((change, sql, edits), pin) = (Change::parse(self.sql.clone())?, pinner(connection));
-        let work = move |progress: Arc<Progress>, _: Emit<'_>| {
-            Targets::find(&Catalog::new(sql, edits, Some(Box::new(pin)), progress))
+    /// Asks for the rows of the table `queues`, if the query may read it.
+    fn queues(&self, connection: &mut Connection) -> Result<Result<Listing, String>, ShellError> {
+        let is_table = |at: usize| {
+            text::unquoted(self.sql.token(at)).eq_ignore_ascii_case("queues")
+                && self.sql.is(at - 1, "FROM JOIN IN , ( DESCRIBE DESC")
         };
-        let targets = worker::run(connection, work, &mut |_| Ok(()))?;
+        if (1..self.sql.len()).any(is_table) { queues::list(connection) } else { Ok(Ok(Listing::default())) }
+    }
+
+    fn change(&self, connection: &mut Connection, confirm: Confirm<'_>) -> Result<Vec<View>, ShellError> {
+        let (change, sql, edits) = syntax::parse(self.sql.clone())?;
+        let (queues, pin) = (self.queues(connection)?, pinner(connection));
+        let work = move |progress: Arc<Progress>, _: Emit<'_>| {
+            let catalog = Catalog::new(sql, edits, Some(Box::new(pin)), progress).with_queues(queues);
+            Targets::find(&catalog, &change).map(|targets| (targets, change))
+        };
+        let (targets, change) = worker::run(connection, work, &mut |_| Ok(()))?;
         targets.warnings.iter().for_each(|warning| report::warn(warning));
+        let mut job_keys = if targets.count > 0 { JobKeys::ask(connection)? } else { JobKeys::default() };
+        if !job_keys.is_empty() {
+            targets.for_each_key(|key| job_keys.note_key(key))?;
+            job_keys.warn();
+        }
         if targets.count > 0 && !confirm(&change.effect(targets.count))? {
             return Ok(vec![View::Error("not confirmed, so nothing was changed".into())]);
         }
@@ -211,11 +238,20 @@ pub fn hint(text: &[u8], offset: usize) -> Option<String> {
         || sql.is(at - 1, "BY")
         || sql.is(0, "DELETE") && sql.is(at - 1, "WHERE AND FROM");
     let translated = Sql::new(&translate::with_query(&sql).filter(|_| is_sql)?);
-    let (query, edits, purpose) = match Change::is_one(&translated) {
-        true => Change::parse(translated.clone()).ok().map(|(_, query, edits)| (query, edits, Purpose::Change))?,
+    let (query, edits, purpose) = match syntax::is_change(&translated) {
+        true => {
+            syntax::parse(translated.clone()).ok().map(|(change, query, edits)| (query, edits, change.purpose()))?
+        }
         false => (translated.clone(), Edits::default(), Purpose::Show),
     };
     query::is_valid(&Catalog::new(query, edits, None, Arc::default()), purpose).then(|| sanitize(translated.text()))
+}
+
+/// Returns a hint for an `UPDATE` that has not found its key, if that looks like a pattern.
+pub fn pattern_hint(text: &[u8]) -> Option<&'static str> {
+    let start = Sql::new(&String::from_utf8_lossy(text.get(..256).unwrap_or(text)));
+    (start.is(0, "UPDATE") && start.string(1)?.contains(&b'%'))
+        .then_some("without WHERE, UPDATE names one key; to update all keys that match a pattern, add WHERE true")
 }
 
 /// Returns a function that takes a snapshot as the connection's user, in its database.

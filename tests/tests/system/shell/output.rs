@@ -1,6 +1,6 @@
 //! Output for programs is exact, output that is lost is a failure, and help fits a terminal.
 
-use super::done;
+use super::{done, said};
 use skink_tests::server::run;
 use skink_tests::{Server, Watchdog, binary};
 use std::fs::File;
@@ -19,6 +19,22 @@ fn formats_keep_values_exact() {
     assert!(csv.starts_with(start) && csv.ends_with(",\n"), "{csv}");
     let vertical = output(".mode vertical\nREAD 'n'");
     assert!(vertical.starts_with("-- row 1\nkey        | n\nvalue      | 9007199254740992\n"), "{vertical}");
+}
+
+#[test]
+fn results_go_to_the_output_file() {
+    let _watchdog = Watchdog::minutes(5, "results_go_to_the_output_file");
+    let (server, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let [csv, list] = ["a b.csv", "b.csv"].map(|name| folder.path().join(name).display().to_string());
+    std::fs::write(&csv, "an earlier result, which is longer").unwrap();
+    let text = format!(".output {csv}\nSELECT 1 AS a, 'x,y' AS b;\n.output {list}\n.mode list\nCOUNT;\n.output\nPING");
+    assert_eq!(done(&["--connect", server.address(), "-c", &text]), "PONG\n");
+    assert_eq!([csv, list].map(|path| std::fs::read_to_string(path).unwrap()), ["a,b\n1,\"x,y\"\n", "count\n0\n"]);
+    for path in ["/dev/full", "/nonexistent/a"] {
+        let said = said(&["--connect", server.address(), "-c", &format!(".output {path}\nPING\nSET a 1")]);
+        assert!(said.code == Some(1) && said.err.contains("cannot write") && said.err.contains(path), "{}", said.err);
+    }
+    server.wire().exchange("DBSIZE", ":0");
 }
 
 #[test]

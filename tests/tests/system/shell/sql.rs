@@ -126,7 +126,7 @@ fn mistakes_get_a_warning_or_an_error_and_change_nothing() {
         ("DELETE WHERE KEY IN (SELECT key FROM 'user:%') AND age > 1", 1, "into the query"),
         ("DELETE WHERE KEY IN (SELECT name FROM 'user:%')", 0, "are not existing keys"),
         ("UPDATE WHERE KEY IN (SELECT key FROM 'queue:%') SET a = 1", 1, "WRONGTYPE"),
-        ("UPDATE 'user:1' SET age = id + 1", 1, "write age = age + 1"),
+        ("UPDATE 'user:1' SET age = idd + 1", 1, "did you mean id?"),
         ("UPDATE 'user:1' SET age = 1, age = age + 1", 1, "only once"),
         ("BEGIN; DELETE 'user:1'; SELECT 1 FROM keys; COMMIT;", 1, "a query cannot run between"),
         ("SELECT 2; FLUSHDB", 1, "did not switch databases"),

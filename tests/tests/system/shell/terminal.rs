@@ -222,6 +222,26 @@ fn change_by_query_asks_and_skips_keys_that_changed() {
 }
 
 #[test]
+fn repairs_skip_keys_that_changed_and_wide_rows_are_whole() {
+    let _watchdog = Watchdog::minutes(5, "repairs_skip_keys_that_changed_and_wide_rows_are_whole");
+    let (server, home) = (Server::start(&[]), tempdir().unwrap());
+    let (mut terminal, mut wire) = (Terminal::open(&server, home.path(), &[]), server.wire());
+    wire.exchange("RPUSH s:1 a; RPUSH s:2 a; HSET u:1 a X b 1; HSET u:2 a Y b 1", ":1; :1; :2; :2");
+    terminal.send("UPDATE 's:%' EXPIRE 1h WHERE true;\r", "This updates 2 keys. Continue?");
+    wire.exchange("RPUSH s:1 b", ":2");
+    terminal.send("y\r", "stayed untouched: 's:1'");
+    terminal.send("UPDATE 'u:%' SET a = lower(a), b = NULL WHERE true;\r", "This updates 2 keys. Continue?");
+    wire.exchange("HSET u:1 a Z", ":0");
+    terminal.send("y\r", "stayed untouched: 'u:1'");
+    wire.exchange("TTL s:1; PERSIST s:2; HVALS u:1; HVALS u:2", ":-1; :1; *2 Z 1; *1 y");
+
+    let whole = format!("key  | u:2\r\nwide | {}\r\n", "y".repeat(90));
+    terminal.resize().send("SELECT key, printf('%.90c', a) AS wide FROM 'u:%';\r", &whole);
+    // A file that cannot be written does not end the shell.
+    terminal.send(".output /dev/full\rPING\r", "cannot write").send(".output\rPING\r", "PONG");
+}
+
+#[test]
 fn interrupt_ends_query_and_releases_its_snapshot() {
     let _watchdog = Watchdog::minutes(5, "interrupt_ends_query_and_releases_its_snapshot");
     let (server, home) = (Server::start(&[]), tempdir().unwrap());

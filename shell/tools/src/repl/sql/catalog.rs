@@ -22,6 +22,7 @@ use super::snapshot::{Progress, Snapshot};
 use super::tables::{Shape, Table};
 use super::text::{Edits, Sql};
 use crate::client::ErrorCode;
+use crate::repl::queues::Listing;
 use parking_lot::Mutex;
 use skink_protocol::statement::Decimal;
 use sqlite3_parser::Bump;
@@ -61,6 +62,8 @@ pub struct Catalog {
     /// The results of `search_numeric_keys`, by table. Keys arrive in byte order, which is that of `ORDER BY` unless
     /// some are numbers.
     lacks_numeric_keys: RefCell<HashMap<usize, bool>>,
+    /// The rows of the table `queues`, or the error reply to the request for them.
+    queues: Result<Listing, String>,
     /// The state that the virtual tables use too.
     pub shared: Arc<Mutex<Shared>>,
     /// The query's progress.
@@ -87,9 +90,15 @@ impl Catalog {
             pin: RefCell::new(pin),
             searches: RefCell::default(),
             lacks_numeric_keys: RefCell::default(),
+            queues: Ok(Listing::default()),
             shared: Arc::default(),
             progress,
         }
+    }
+
+    /// Provides the table `queues`.
+    pub fn with_queues(self, queues: Result<Listing, String>) -> Catalog {
+        Catalog { queues, ..self }
     }
 
     /// Lends the snapshot. It is taken at its first use, so a query without tables needs none.
@@ -107,17 +116,17 @@ impl Catalog {
         self.pin.borrow().is_some() || self.shared.lock().snapshot.is_some()
     }
 
-    /// Compiles the query. With `only_keys`, its result is the distinct keys in its only column.
+    /// Compiles the query. For a change, its result is distinct keys, each with this many `values`.
     ///
     /// # Errors
     /// Fails if the text is invalid, if reading fails, or if the query is cancelled.
-    pub fn compile(&self, only_keys: bool) -> Result<Compiled, QueryError> {
+    pub fn compile(&self, values: Option<usize>) -> Result<Compiled, QueryError> {
         let memory = Bump::new();
         let tree = parse::query(&memory, &self.sql, &self.edits)?;
         let mut layouts = Layouts { catalog: self, guesses: HashMap::new(), chosen: RefCell::default() };
         loop {
             layouts.chosen.get_mut().clear();
-            match compile::compile(&tree, &self.sql, &layouts, only_keys) {
+            match compile::compile(&tree, &self.sql, &layouts, values) {
                 Err(Stop::Failed(error)) => return Err(error),
                 Err(Stop::Missing(table, name)) => {
                     let guesses = layouts.guesses.entry(table).or_default();
@@ -132,7 +141,7 @@ impl Catalog {
                     guesses.push(name);
                 }
                 Ok(program) if self.finds_borrowed_name(&program)? => layouts.guesses.clear(),
-                Ok(program) => return Ok(layouts.bind(program, only_keys)),
+                Ok(program) => return Ok(layouts.bind(program, values.is_some())),
             }
         }
     }
@@ -319,6 +328,10 @@ impl Schema for Layouts<'_> {
     fn table(&self, table: Table) -> Result<(usize, Arc<Layout>), QueryError> {
         self.catalog.progress.check()?;
         self.catalog.add(table).map(|index| (index, self.layout(index)))
+    }
+
+    fn queues(&self) -> Result<&Listing, QueryError> {
+        self.catalog.queues.as_ref().map_err(|error| QueryError::Refused(error.clone()))
     }
 
     fn lacks_numeric_keys(&self, table: usize) -> Result<bool, QueryError> {

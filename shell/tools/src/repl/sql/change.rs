@@ -1,34 +1,37 @@
 //! `UPDATE` and `DELETE` of the keys that a query finds.
 //!
 //! ```text
-//! query -> keys and their revisions, in a temporary file -> confirmation -> one guarded statement for each key
+//! query -> one guarded statement for each key, in a temporary file -> confirmation -> the shards
 //! ```
 //!
 //! The change is not atomic. Each statement has `IF REVISION`, so it skips a key that has changed since the query, and
 //! takes effect at most once even if it is sent twice.
 
+mod assignment;
+pub mod syntax;
+mod update;
+
 use super::absence;
 use super::catalog::Catalog;
 use super::error::QueryError;
-use super::key_scan::{KeyScan, Selection};
+use super::key_scan::{KeyRow, KeyScan, Selection};
 use super::query::{self, Finished, Page, Purpose};
-use super::text::{Edits, Sql};
+use super::snapshot::Snapshot;
 use super::value::Value;
 use super::warnings;
 use crate::client::{Client, ErrorCode, Reply, Timeouts};
 use crate::repl::ShellError;
 use crate::repl::connection::{Connection, Resend};
-use crate::repl::mistakes::parse_all;
 use crate::repl::render::{Cell, Grid, View};
 use crate::terminal::progress::{self, Unit};
-use skink_commands::command::{Action, Command, Condition, Put, PutMode, RowCommand, RowOperation};
-use skink_commands::key::ValueType;
 use skink_commands::key::slot::{Slot, SlotSet};
-use skink_commands::position::Revision;
 use skink_protocol::statement::{Literal, Statement, StatementKind};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Seek, Write};
+use std::ops::Range;
 use std::time::Duration;
+use update::Update;
 
 /// The most statements that are sent before their replies are read, and the most bytes in them.
 const BATCH_LEN: usize = 1000;
@@ -44,50 +47,20 @@ const MAX_NAMED: usize = 16;
 pub enum Change {
     /// It is deleted.
     Delete,
-    /// It gets this [`RowOperation::Set`].
-    Update(RowOperation),
+    /// It gets new fields, a new value or a new expiry.
+    Update(Update),
 }
 
 impl Change {
-    /// Returns whether a statement has the form of a change: `UPDATE` or `DELETE`, and then `WHERE KEY IN (`.
-    pub fn is_one(sql: &Sql) -> bool {
-        sql.is(0, "UPDATE DELETE") && sql.is_phrase(1, "WHERE KEY IN (")
+    /// Returns the tokens of each expression that the query computes after the key.
+    fn expressions(&self) -> impl Iterator<Item = Range<usize>> {
+        let assignments = if let Change::Update(update) = self { &update.assignments[..] } else { &[] };
+        assignments.iter().filter_map(|assignment| assignment.expression())
     }
 
-    /// Parses such a statement. Returns the change, and the tokens and edits of its query.
-    ///
-    /// # Errors
-    /// Fails if the text around the query is invalid.
-    pub fn parse(mut sql: Sql) -> Result<(Change, Sql, Edits), QueryError> {
-        let invalid = |message: &str, at: usize, hint: &str| QueryError::invalid(message, Some(sql.start(at)), hint);
-        let end =
-            sql.closer(4).ok_or_else(|| invalid("this parenthesis is not closed", 4, "add ) after the query"))? + 1;
-        let change = if sql.is(0, "DELETE") {
-            if end < sql.len() {
-                return Err(invalid("expected the end", end, "put all conditions and any LIMIT into the query"));
-            }
-            Change::Delete
-        } else if sql.is(end, "SET") {
-            parse_assignments(&sql, end)?
-        } else {
-            return Err(invalid("expected SET", end, "put all conditions and any LIMIT into the query"));
-        };
-        // Tokens 0 to 4 are `UPDATE WHERE KEY IN (`, or the same with `DELETE`. The parentheses hold a query, nothing,
-        // or a list of keys. The edits turn each of these into a query.
-        let mut edits = Edits::default();
-        if sql.is(5, "SELECT WITH VALUES") {
-            edits.replace(sql.bytes(0..5), "");
-            edits.replace(sql.start(end - 1)..sql.text().len(), "");
-        } else if end == 6 {
-            edits.replace(0..sql.text().len(), "VALUES (NULL)");
-        } else {
-            edits.replace(sql.bytes(0..4), "VALUES");
-            let commas = sql.outermost(5..end - 1).filter(|at| sql.is(*at, ","));
-            commas.for_each(|at| edits.replace(sql.bytes(at..at + 1), "), ("));
-            edits.replace(sql.bytes(0..end).end..sql.text().len(), "");
-        }
-        sql.truncate(end);
-        Ok((change, sql, edits))
+    /// Returns the purpose of its query.
+    pub fn purpose(&self) -> Purpose {
+        Purpose::Change { values: self.expressions().count() }
     }
 
     /// Describes the effect on this many keys, to follow "This".
@@ -95,68 +68,41 @@ impl Change {
         format!("{} {}", if let Change::Delete = self { "deletes" } else { "updates" }, progress::keys(keys))
     }
 
-    /// Returns the text of the statement for one key.
-    fn statement(&self, target: &Target) -> String {
-        let (key, revision) = (target.key.clone().into(), Revision::from_raw(target.revision));
-        let command: Command = match self.clone() {
-            Change::Delete => return format!("DELETE {} IF REVISION = {revision}", Literal(&target.key)),
-            // A table shows a string in the column `value`.
-            Change::Update(RowOperation::Set { ref entries, ref increments, expiry, .. })
-                if let ([(field, value)], [], true) = (&entries[..], &increments[..], target.is_string)
-                    && field.eq_ignore_ascii_case(b"value") =>
-            {
-                let condition = Some(Condition::RevisionIs(revision));
-                Put { expiry, condition, ..Put::new(PutMode::Update, key, value.clone()) }.into()
-            }
-            Change::Update(mut operation) => {
-                if let RowOperation::Set { revision: guard, .. } = &mut operation {
-                    *guard = Some(revision);
-                }
-                RowCommand { key, operation }.into()
-            }
+    /// Returns the text of the statement for a key and its `computed` values, or `None` if there is nothing to do.
+    fn statement(
+        &self,
+        row: &KeyRow,
+        computed: Vec<Value>,
+        snapshot: &mut Snapshot,
+    ) -> Result<Option<String>, QueryError> {
+        let Change::Update(update) = self else {
+            return Ok(Some(format!("DELETE {} IF REVISION = {}", Literal(&row.key), row.revision)));
         };
-        let statement = Statement::Command { command, kind: StatementKind::Update, is_stale: false };
-        statement.to_text().expect("a parsed statement can be printed")
+        Ok(update.command(row, computed, snapshot)?.map(|command| {
+            let statement = Statement::Command { command, kind: StatementKind::Update, is_stale: false };
+            statement.to_text().expect("the language has every command of an update")
+        }))
     }
 }
 
-/// Parses the tokens from `SET` on as the end of an ordinary `UPDATE`.
-fn parse_assignments(sql: &Sql, start: usize) -> Result<Change, QueryError> {
-    const HEAD: &str = "UPDATE '' ";
-    let offset = sql.start(start);
-    let statements = parse_all([HEAD, &sql.text()[offset..]].concat().as_bytes()).map_err(|error| {
-        let offset = Some((offset + error.offset).saturating_sub(HEAD.len()));
-        QueryError::Invalid { message: error.message, offset, hint: error.hint }
-    })?;
-    match &statements[..] {
-        [Statement::Command { command: Command { action: Action::Row(row), .. }, .. }]
-            if let RowOperation::Set { revision: None, .. } = row.operation =>
-        {
-            Ok(Change::Update(row.operation.clone()))
-        }
-        _ => Err(QueryError::invalid("this UPDATE takes no IF", Some(offset), "the shell adds each key's IF REVISION")),
-    }
-}
-
-/// A key as the query's snapshot has it.
+/// A key, and the statement that changes it unless it differs from the query's snapshot.
 struct Target {
     key: Vec<u8>,
-    revision: u64,
-    is_string: bool,
+    statement: String,
 }
 
 impl Target {
     fn write(&self, out: &mut impl Write) -> std::io::Result<()> {
-        out.write_all(&[self.key.len() as u64, self.revision, self.is_string.into()].map(u64::to_le_bytes).concat())?;
-        out.write_all(&self.key)
+        out.write_all([self.key.len() as u64, self.statement.len() as u64].map(u64::to_le_bytes).as_flattened())?;
+        out.write_all(&self.key).and_then(|()| out.write_all(self.statement.as_bytes()))
     }
 
     fn read(input: &mut impl Read) -> std::io::Result<Target> {
-        let mut header = [[0; 8]; 3];
+        let mut header = [[0; 8]; 2];
         input.read_exact(header.as_flattened_mut())?;
-        let [len, revision, is_string] = header.map(u64::from_le_bytes);
-        let mut key = vec![0; len as usize];
-        input.read_exact(&mut key).map(|()| Target { key, revision, is_string: is_string == 1 })
+        let [mut key, mut statement] = header.map(|len| vec![0; u64::from_le_bytes(len) as usize]);
+        input.read_exact(&mut key).and_then(|()| input.read_exact(&mut statement))?;
+        Ok(Target { key, statement: String::from_utf8(statement).map_err(std::io::Error::other)? })
     }
 }
 
@@ -172,42 +118,74 @@ pub struct Targets {
 }
 
 impl Targets {
-    /// Runs a query, and looks up its keys in its snapshot.
+    /// Runs the query of a change, and looks up its keys in its snapshot.
     ///
     /// # Errors
-    /// Fails if the query does, or if the temporary file cannot be written.
-    pub fn find(catalog: &Catalog) -> Result<Targets, QueryError> {
-        let (mut out, mut count, mut found) = (BufWriter::new(tempfile::tempfile()?), 0, 0);
+    /// Fails if the query does, if a key cannot take the change, or if the temporary file cannot be written.
+    pub fn find(catalog: &Catalog, change: &Change) -> Result<Targets, QueryError> {
+        let (mut out, mut count, mut found, mut existing) = (BufWriter::new(tempfile::tempfile()?), 0, 0, 0);
+        // A misspelled name is the more helpful error, and is known only after the query.
+        let mut refusal = None;
         let mut add = |page: Page| {
-            let key = |value| match value {
-                Value::Text(key) => Ok(key),
+            let entry = |mut row: Vec<Value>| match row.remove(0) {
+                Value::Text(key) => Ok((key, row)),
                 _ => Err(QueryError::Doubtful(
                     "it returns a computed number with a fraction, and 1.10 is the same number as 1.1; return a text"
                         .into(),
                 )),
             };
-            found += page.rows.len() as u64;
-            let keys = Selection::Named(page.rows.into_iter().flatten().map(key).collect::<Result<_, _>>()?);
+            let mut computed: BTreeMap<_, _> = page.rows.into_iter().map(entry).collect::<Result<_, _>>()?;
+            found += computed.len() as u64;
+            let keys = Selection::Named(computed.keys().cloned().collect());
             catalog.with_snapshot(|snapshot| {
-                let mut scan = KeyScan::new(snapshot, &keys);
-                while let Some(row) = scan.next(snapshot)? {
-                    let is_string = row.value_type == ValueType::String;
-                    Target { key: row.key, revision: row.revision, is_string }.write(&mut out)?;
-                    count += 1;
+                let mut scan = match change {
+                    Change::Delete => KeyScan::new(snapshot, &keys),
+                    Change::Update(it) => {
+                        it.scan(snapshot, &keys, computed.values().flatten().any(|it| *it == Value::Null))
+                    }
+                };
+                while refusal.is_none()
+                    && let Some(row) = scan.next(snapshot)?
+                {
+                    existing += 1;
+                    match change.statement(&row, computed.remove(&row.key).unwrap_or_default(), snapshot) {
+                        Ok(Some(statement)) => {
+                            Target { key: row.key, statement }.write(&mut out).map(|()| count += 1)?
+                        }
+                        Ok(None) => {}
+                        Err(error) => refusal = Some(error),
+                    }
                 }
                 Ok(())
             })
         };
-        let Finished { last, mut warnings, compiled } = query::run(catalog, Purpose::Change, &mut add)?;
+        let Finished { last, mut warnings, compiled } = query::run(catalog, change.purpose(), &mut add)?;
         add(last)?;
-        absence::check(catalog, &compiled, count > 0)?;
-        if found > count {
-            warnings
-                .push(format!("{} of the {found} values that the query found are not existing keys", found - count));
+        absence::check(catalog, &compiled, existing > 0)?;
+        refusal.map_or(Ok(()), Err)?;
+        if let Change::Update(update @ Update { names_table: true, .. }) = change {
+            update.check_spellings(&catalog.shared.lock().seen[0])?;
+            if update.needs_key && existing == 0 {
+                return Err(QueryError::Refused("NOTFOUND the key does not exist".into()));
+            }
+        }
+        if found > existing {
+            let missing = found - existing;
+            warnings.push(format!("{missing} of the {found} values that the query found are not existing keys"));
         }
         let mut file = out.into_inner().map_err(|error| error.into_error())?;
         file.rewind()?;
         Ok(Targets { count, warnings, file, owners: catalog.with_snapshot(|snapshot| Ok(snapshot.owners()))? })
+    }
+
+    /// Passes each key to `visit`.
+    ///
+    /// # Errors
+    /// Fails if the temporary file cannot be read.
+    pub fn for_each_key(&self, mut visit: impl FnMut(&[u8])) -> Result<(), QueryError> {
+        let mut input = BufReader::new(&self.file);
+        (0..self.count).try_for_each(|_| Target::read(&mut input).map(|target| visit(&target.key)))?;
+        Ok(input.rewind()?)
     }
 
     /// Sends the statements. Returns the report, which has an error if any key was neither changed nor skipped.
@@ -216,7 +194,7 @@ impl Targets {
         let connect =
             |server: &String| connector.named_by(&address, std::slice::from_ref(server)).connect(Timeouts::default());
         let shards = self.owners.iter().map(|(slots, server)| (slots.clone(), connect(server).ok())).collect();
-        let mut sender = Sender { change, connection, shards, report: Report::default() };
+        let mut sender = Sender { connection, shards, report: Report::default() };
         let (bar, mut input) = (progress::bar("changing", Unit::Keys, Some(self.count)), BufReader::new(self.file));
         let mut left = self.count;
         // Returns whether keys are left. The pause of zero only checks for a cancellation.
@@ -224,10 +202,9 @@ impl Targets {
             sender.connection.pause(Duration::ZERO)?;
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while left > 0 && batch.len() < BATCH_LEN && bytes < BATCH_BYTES {
-                let target = Target::read(&mut input).map_err(QueryError::from)?;
-                let text = sender.change.statement(&target);
-                (left, bytes) = (left - 1, bytes + text.len());
-                batch.push((target.key, text));
+                let Target { key, statement } = Target::read(&mut input).map_err(QueryError::from)?;
+                (left, bytes) = (left - 1, bytes + statement.len());
+                batch.push((key, statement));
             }
             bar.inc(batch.len() as u64);
             sender.send(&batch).map(|()| left > 0)
@@ -289,7 +266,6 @@ impl Report {
 
 /// Sends statements to their shards.
 struct Sender<'a> {
-    change: &'a Change,
     /// It follows redirections and fails over, but takes one statement at a time.
     connection: &'a mut Connection,
     /// A connection for each shard's slots, unless it has failed.

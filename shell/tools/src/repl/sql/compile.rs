@@ -29,6 +29,7 @@ use super::error::QueryError;
 use super::parse::Tree;
 use super::tables::Table;
 use super::text::Sql;
+use crate::repl::queues::Listing;
 use scope::Scope;
 use select::CommonTable;
 use std::collections::{BTreeSet, HashMap};
@@ -42,6 +43,12 @@ pub trait Schema {
     /// # Errors
     /// Fails if the table cannot be read, or if the query was cancelled.
     fn table(&self, table: Table) -> Result<(usize, Arc<Layout>), QueryError>;
+
+    /// Returns the rows of the table `queues`.
+    ///
+    /// # Errors
+    /// Fails if the servers have not listed them.
+    fn queues(&self) -> Result<&Listing, QueryError>;
 
     /// Returns whether it is certain that no key of a table is a number.
     ///
@@ -121,11 +128,11 @@ struct Compiler<'a> {
     last_number: usize,
 }
 
-/// Compiles a query. With `only_keys`, the result has the distinct values of its only column, as keys.
+/// Compiles a query. That of a change returns keys, each with this many `values`. Without any, they are made distinct.
 ///
 /// # Errors
 /// Stops if the query is invalid, or if a table lacks a column.
-pub fn compile<'a>(tree: &'a Tree<'a>, sql: &'a Sql, schema: &'a dyn Schema, only_keys: bool) -> Result<Program> {
+pub fn compile<'a>(tree: &'a Tree<'a>, sql: &'a Sql, schema: &'a dyn Schema, values: Option<usize>) -> Result<Program> {
     let mut compiler = Compiler {
         sql,
         titles: &tree.titles,
@@ -141,15 +148,20 @@ pub fn compile<'a>(tree: &'a Tree<'a>, sql: &'a Sql, schema: &'a dyn Schema, onl
         last_number: 0,
     };
     let Relation { mut sql, columns, .. } = compiler.select(tree.select, None)?;
-    if only_keys {
-        let [Column { term, .. }] = &columns[..] else {
+    if let Some(values) = values {
+        let Some((Column { term, .. }, others)) = columns.split_first().filter(|(_, others)| others.len() == values)
+        else {
             return refuse("the query must return exactly one column", "start it with SELECT key");
         };
         // A real number is kept, because its text may be that of another key.
         let key = format!("iif(typeof({0}) IS 'real', {0}, CAST({0} AS TEXT))", term.sql);
-        sql = format!("SELECT DISTINCT {key} FROM ({sql}) WHERE {} NOTNULL", term.sql);
+        let results = match comma_separated(others.iter().map(|it| &it.term.sql)) {
+            others if others.is_empty() => format!("DISTINCT {key}"),
+            others => format!("{key}, {others}"),
+        };
+        sql = format!("SELECT {results} FROM ({sql}) WHERE {} NOTNULL", term.sql);
     }
-    let column = |it: Column| (it.name, !only_keys && it.term.kinds.has(Kinds::STORED));
+    let column = |it: Column| (it.name, values.is_none() && it.term.kinds.has(Kinds::STORED));
     Ok(Program { sql, columns: columns.into_iter().map(column).collect(), notes: compiler.notes })
 }
 

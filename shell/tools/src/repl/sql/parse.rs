@@ -65,7 +65,7 @@ fn select<'a>(memory: &'a Bump, sql: &Sql) -> Result<&'a Select<'a>, QueryError>
         let (message, offset) = match Parser::new(memory, text.as_bytes()).next() {
             Ok(Some(Cmd::Stmt(Stmt::Select(select)))) => return Ok(select),
             Ok(_) => {
-                let hint = "a query only reads; change keys with UPDATE WHERE KEY IN (SELECT key ...) SET, or DELETE";
+                let hint = "a query only reads; start a change with UPDATE 'user:%' SET, or DELETE FROM 'user:%'";
                 return Err(QueryError::invalid("this is not a query", None, hint));
             }
             Err(error) => locate(text, error),

@@ -51,7 +51,17 @@ pub enum Purpose {
     /// It is shown. A doubt about the query's meaning is a warning.
     Show,
     /// Its keys are changed. Such a doubt is an error.
-    Change,
+    Change {
+        /// The number of columns after the key.
+        values: usize,
+    },
+}
+
+impl Purpose {
+    /// Returns the number of columns after the key, if the query is that of a change.
+    fn values(self) -> Option<usize> {
+        if let Purpose::Change { values } = self { Some(values) } else { None }
+    }
 }
 
 /// The end of a query's result.
@@ -70,7 +80,7 @@ pub fn is_valid(catalog: &Catalog, purpose: Purpose) -> bool {
         let run = Lookups::new(compiled.program.sql, compiled.bindings, Arc::default());
         open_database(&run, false).is_ok_and(|database| database.prepare(&run.sql).is_ok())
     };
-    catalog.compile(purpose == Purpose::Change).is_ok_and(is_accepted)
+    catalog.compile(purpose.values()).is_ok_and(is_accepted)
 }
 
 /// Runs a query, and passes each full page to `emit`.
@@ -78,7 +88,7 @@ pub fn is_valid(catalog: &Catalog, purpose: Purpose) -> bool {
 /// # Errors
 /// Fails if the text is invalid, if reading or `emit` fails, or if the query is cancelled.
 pub fn run(catalog: &Catalog, purpose: Purpose, emit: Emit<'_>) -> Result<Finished, QueryError> {
-    let compile = || catalog.compile(purpose == Purpose::Change);
+    let compile = || catalog.compile(purpose.values());
     let (mut attempt, mut restarts, mut is_rehearsed) = (compile()?, 0, false);
     loop {
         let (mut may_restart, mut is_rehearsal, mut next_attempt) = (restarts < MAX_RESTARTS, false, None);
@@ -87,7 +97,7 @@ pub fn run(catalog: &Catalog, purpose: Purpose, emit: Emit<'_>) -> Result<Finish
             if std::mem::take(&mut may_restart) {
                 next_attempt = Some(compile()?).filter(|next| !lacking(&attempt, next).is_empty());
                 let has_guesses = attempt.bindings.iter().any(|binding| binding.layout.has_guesses);
-                let is_uncertain = purpose == Purpose::Change || has_guesses;
+                let is_uncertain = purpose != Purpose::Show || has_guesses;
                 is_rehearsal = is_uncertain && !is_rehearsed && !is_last && next_attempt.is_none();
             }
             match next_attempt.is_some() || is_last {
@@ -107,7 +117,7 @@ pub fn run(catalog: &Catalog, purpose: Purpose, emit: Emit<'_>) -> Result<Finish
             let late = compile().map(|next| lacking(&attempt, &next)).unwrap_or_default();
             let seen = &catalog.shared.lock().seen;
             let doubts = warnings::doubts(&attempt, seen, &late);
-            if let Some(doubt) = doubts.first().filter(|_| purpose == Purpose::Change) {
+            if let Some(doubt) = doubts.first().filter(|_| purpose != Purpose::Show) {
                 return Err(QueryError::Doubtful(doubt.clone()));
             }
             let warnings = [doubts, warnings::of(&attempt.bindings, seen)].concat();

@@ -62,6 +62,12 @@ impl Table {
     }
 }
 
+/// Returns the table that has only this key, in quotes.
+pub fn pattern_of_key(key: &[u8]) -> String {
+    let escaped = key.iter().flat_map(|byte| b"%_\\".contains(byte).then_some(b'\\').into_iter().chain([*byte]));
+    Literal(&Vec::from_iter(escaped)).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Shape, Table};

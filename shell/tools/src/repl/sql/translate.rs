@@ -1,10 +1,12 @@
-//! Rewrites a `READ`, `COUNT`, `UPDATE` or `DELETE` that has parts of SQL, such as `OR` or `GROUP BY`, as a statement
-//! that uses `SELECT`. The shell runs the result for `READ *`, and otherwise shows it as a hint after the syntax error.
+//! Rewrites a `READ`, `COUNT`, `UPDATE` or `DELETE` that has parts of SQL, such as `OR` or `GROUP BY`, as a query or
+//! a change. The shell runs the result for `READ *`, and otherwise shows it as a hint after the syntax error.
 //!
 //! It works on tokens, because the text need not parse. A search is a `READ` or `COUNT` with conditions on hash fields.
 //! `sql.is(at, "A B")` tests whether the token at an index is `A` or `B`, and `is_phrase` whether both follow in order.
 
+use super::change::syntax::is_expiry;
 use super::columns::is_column_of_any_key;
+use super::tables::pattern_of_key;
 use super::text::{Sql, quoted_name};
 use crate::repl::mistakes::parse_all;
 use skink_commands::command::Pattern;
@@ -17,7 +19,7 @@ const AFTER_CONDITIONS: &str = "GROUP ORDER LIMIT HAVING SET";
 /// The tokens that can follow a field in a condition.
 const AFTER_FIELD: &str = "= == != <> < <= > >= IS LIKE BETWEEN NOT";
 
-/// Returns the same request with `SELECT`, and a final semicolon. Only compiling it shows whether it is valid.
+/// Returns the same request as a query or a change, with a final semicolon. Only compiling shows whether it is valid.
 pub fn with_query(sql: &Sql) -> Option<String> {
     let find = |words: &str, from: usize| sql.outermost(from..sql.len()).find(|at| sql.is(*at, words));
     // Each `_at` is the index of a token. `named_at` is the quoted key after `FROM` or `UPDATE`, and `tail_at` is the
@@ -25,7 +27,9 @@ pub fn with_query(sql: &Sql) -> Option<String> {
     let where_at = find("WHERE", 1);
     let from_at = find("FROM", 1).filter(|at| where_at.is_none_or(|end| *at < end) && sql.string(at + 1).is_some());
     let named_at = if sql.is(0, "UPDATE") { sql.string(1).map(|_| 1) } else { from_at.map(|at| at + 1) };
-    let tail_at = find(AFTER_CONDITIONS, where_at.unwrap_or(1)).unwrap_or(sql.len());
+    let find_end =
+        |words: &str, from| sql.outermost(from..sql.len()).find(|at| sql.is(*at, words) || is_expiry(sql, *at));
+    let tail_at = find_end(AFTER_CONDITIONS, where_at.unwrap_or(1)).unwrap_or(sql.len());
     let mut conditions = Vec::from_iter(where_at.map(|at| at + 1..tail_at));
     let table = &match named_at {
         Some(at) => named_table(sql, at),
@@ -34,9 +38,12 @@ pub fn with_query(sql: &Sql) -> Option<String> {
     let conditions = in_sql(sql, conditions, table)?;
     let filter = if conditions.is_empty() { String::new() } else { format!("WHERE {}", conditions.join(" AND ")) };
     let (head_end, tail) = (from_at.or(where_at).unwrap_or(tail_at), sql.slice(tail_at..sql.len()));
-    let select = |columns: &str, tail: &str| {
-        Vec::from_iter(["SELECT", columns, "FROM", table, &filter, tail].into_iter().filter(|it| !it.is_empty()))
-            .join(" ")
+    let join = |parts: &[&str]| Vec::from_iter(parts.iter().copied().filter(|it| !it.is_empty())).join(" ");
+    let select = |columns: &str, tail: &str| join(&["SELECT", columns, "FROM", table, &filter, tail]);
+    // A change takes a string for a pattern only if that has a `%`, and only with `WHERE`.
+    let change = |verb: &str, short: &str, clauses: &str, tail: &str| match table.contains('%') {
+        true => join(&[short, table, clauses, if filter.is_empty() { "WHERE true" } else { &filter }, tail]),
+        false => join(&[verb, &format!("WHERE KEY IN ({})", select("key", tail)), clauses]),
     };
     let text = if sql.is(0, "READ") {
         match sql.slice(1..head_end) {
@@ -52,14 +59,14 @@ pub fn with_query(sql: &Sql) -> Option<String> {
         select("count(*)", tail)
     } else if sql.is(0, "DELETE") && head_end == 1 && (where_at.is_some() || tail_at == 3) {
         // This is `DELETE WHERE` or `DELETE FROM 'key'`, which has three tokens. No fields are named.
-        format!("DELETE WHERE KEY IN ({})", select("key", tail))
+        change("DELETE", "DELETE FROM", "", tail)
     } else if sql.is(0, "UPDATE") {
-        let (set_at, where_at) = (find("SET", 1)?, where_at?);
-        let (change, tail) = match set_at < where_at {
+        let (set_at, where_at) = (find_end("SET", 1)?, where_at?);
+        let (clauses, tail) = match set_at < where_at {
             true => (sql.slice(set_at..where_at), tail),
             false => (sql.slice(set_at..sql.len()), sql.slice(tail_at..set_at)),
         };
-        format!("UPDATE WHERE KEY IN ({}) {change}", select("key", tail))
+        change("UPDATE", "UPDATE", clauses, tail)
     } else {
         return None;
     };
@@ -68,14 +75,7 @@ pub fn with_query(sql: &Sql) -> Option<String> {
 
 /// Returns the table for a string in place of a key. It is taken for a pattern only if it has a `%`.
 fn named_table(sql: &Sql, at: usize) -> String {
-    match sql.string(at).filter(|key| !key.contains(&b'%')) {
-        Some(key) => {
-            let escaped =
-                key.into_iter().flat_map(|byte| b"_\\".contains(&byte).then_some(b'\\').into_iter().chain([byte]));
-            Literal(&Vec::from_iter(escaped)).to_string()
-        }
-        None => sql.token(at).into(),
-    }
+    sql.string(at).filter(|key| !key.contains(&b'%')).map_or_else(|| sql.token(at).into(), |key| pattern_of_key(&key))
 }
 
 /// Returns conditions that find the same keys in a query. Those of a search are printed anew, because a search writes
@@ -163,20 +163,21 @@ mod tests {
             (r"READ * WHERE KEY LIKE 'a\_%' OR b", r"SELECT * FROM '%' WHERE KEY LIKE 'a\_%' OR b;"),
             (
                 "DELETE WHERE KEY LIKE 'u%' AND 'a b' != 'x' AND KEY < 'u5' AND desc BETWEEN 1 AND 2 AND 'key' = 1",
-                "DELETE WHERE KEY IN (SELECT key FROM 'u%' WHERE key < 'u5' AND \"a b\" != 'x' AND \"desc\" >= 1 AND \
-                 \"desc\" <= 2 AND key_1 = 1);",
+                "DELETE FROM 'u%' WHERE key < 'u5' AND \"a b\" != 'x' AND \"desc\" >= 1 AND \
+                 \"desc\" <= 2 AND key_1 = 1;",
             ),
             (
                 "DELETE WHERE KEY LIKE 'u%' AND a IS NULL",
-                "DELETE WHERE KEY IN (SELECT key FROM 'u%' WHERE a IS NULL AND key IN (SELECT key FROM hash('u%')));",
+                "DELETE FROM 'u%' WHERE a IS NULL AND key IN (SELECT key FROM hash('u%'));",
             ),
             ("read * from 'a' LIMIT 1;", "SELECT * FROM 'a' LIMIT 1;"),
             ("READ a WHERE b AND KEY LIKE 'u%' AND (c OR d)", "SELECT key, a FROM 'u%' WHERE b AND (c OR d);"),
             ("READ a WHERE KEY LIKE 'u%' AND b OR c", "SELECT key, a FROM '%' WHERE KEY LIKE 'u%' AND b OR c;"),
             ("COUNT WHERE KEY LIKE 'u%' GROUP BY a LIMIT 1", "SELECT a, count(*) FROM 'u%' GROUP BY a LIMIT 1;"),
-            ("DELETE FROM 'u%' WHERE a", "DELETE WHERE KEY IN (SELECT key FROM 'u%' WHERE a);"),
-            ("UPDATE 'u%' SET a = 1 WHERE b", "UPDATE WHERE KEY IN (SELECT key FROM 'u%' WHERE b) SET a = 1;"),
-            ("UPDATE WHERE KEY LIKE 'u%' SET a = 1", "UPDATE WHERE KEY IN (SELECT key FROM 'u%') SET a = 1;"),
+            ("DELETE FROM 'u%'", "DELETE FROM 'u%' WHERE true;"),
+            ("DELETE WHERE KEY LIKE 'u_' AND a = 1", "DELETE WHERE KEY IN (SELECT key FROM 'u_' WHERE a = 1);"),
+            ("UPDATE WHERE KEY LIKE 'u%' AND b SET a = 1", "UPDATE 'u%' SET a = 1 WHERE b;"),
+            ("UPDATE WHERE KEY LIKE 'u%' EXPIRE 1h", "UPDATE 'u%' EXPIRE 1h WHERE true;"),
         ] {
             assert_eq!(with_query(&Sql::new(text)).as_deref(), Some(expected));
         }

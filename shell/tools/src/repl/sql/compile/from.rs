@@ -12,10 +12,12 @@ use super::comparison::{Comparison, Role};
 use super::scope::Source;
 use super::term::{Column, Form, Kinds, Term};
 use super::{Compiler, Relation, Result, clause, comma_separated, refuse};
+use crate::repl::render::{Cell, Grid};
 use crate::repl::sql::columns::Source as Origin;
 use crate::repl::sql::tables::{Shape, Table};
 use crate::repl::sql::text::{string, unquoted};
 use skink_commands::key::{ElementShape, ValueType};
+use skink_protocol::statement;
 use sqlite3_parser::ast::{
     As, Expr, FromClause, JoinConstraint, JoinOperator, JoinType, Literal, Name, QualifiedName, SelectTable,
 };
@@ -163,6 +165,7 @@ impl<'a> Compiler<'a> {
                 source
             }
             (None, _) if is("keys") => self.table(Table::new(Shape::Keys, Some("%".into())), "", pieces)?,
+            (None, _) if is("queues") => self.queues(pieces)?,
             (Some([Expr::Literal(Literal::String(token))]), Some(shape)) => {
                 self.table(Table::new(shape, string(token)), "", pieces)?
             }
@@ -210,6 +213,31 @@ impl<'a> Compiler<'a> {
             columns: columns.collect(),
             open: Vec::from_iter(has_fields.then_some(table)),
         })
+    }
+
+    /// Returns the source for the table `queues`. Its rows are few, so they become part of the SQL.
+    fn queues(&mut self, pieces: &mut Vec<Piece<'a>>) -> Result<Source> {
+        let listing = self.schema.queues()?;
+        self.notes.doubts.extend(listing.warnings());
+        let Grid { columns: names, rows, .. } = listing.grid();
+        let literal = |cell: &Cell| match cell {
+            Cell::Integer(number) => number.to_string(),
+            Cell::Text(text) => format!("+CAST({} AS TEXT)", statement::Literal(text.as_bytes())),
+            _ => "NULL".into(),
+        };
+        // `VALUES` needs a row, which the limit leaves out.
+        let filler = vec![Cell::Null; names.len()];
+        let values = rows.iter().chain([&filler]).map(|row| format!("({})", comma_separated(row.iter().map(literal))));
+        let (mut columns, mut items) = (Vec::new(), Vec::new());
+        for (at, name) in names.iter().enumerate() {
+            let kinds = if rows.iter().any(|row| row[at].is_number()) { Kinds::NUMBER } else { Kinds::TEXT };
+            let result = format!("r{}", self.number());
+            items.push(format!("column{} AS {result}", at + 1));
+            columns.push(Column::new(name, Term::new(result, kinds)));
+        }
+        let (items, values) = (comma_separated(items), comma_separated(values));
+        let sql = format!("(SELECT {items} FROM (VALUES {values}) LIMIT {})", rows.len());
+        Ok(self.derived(Relation { sql, columns, open: Vec::new() }, pieces))
     }
 
     /// Records that the query reads these tables here.

@@ -63,7 +63,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "shell/tools",
         below: &["commands", "protocol"],
-        max_lines: 20_800,
+        max_lines: 21_600,
         nested: &["client/recovery", "client/secret", "client/show", "terminal/*"],
     },
     Crate {

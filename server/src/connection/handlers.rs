@@ -449,6 +449,11 @@ impl Connection {
         let writes = |it: &Statement| matches!(it, Statement::Command { command, .. } if !command.is_read_only());
         self.context.counters.write_statements.add(statements.iter().any(writes).into());
         statements::use_stored_revisions(&mut statements, &self.context.server);
+        if reply == StatementReply::Revision
+            && let Err(error) = statements::ask_for_revision(&mut statements)
+        {
+            return self.pipeline.error(error);
+        }
         let rows = reply == StatementReply::Rows;
         let address = self.socket.client;
         match <[Statement; 1]>::try_from(statements) {

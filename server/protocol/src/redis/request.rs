@@ -300,6 +300,8 @@ pub enum StatementReply {
     Rows,
     /// `CURSOR`: a range read returns `OK`, and `STATEMENT NEXT` returns its rows in pages.
     Cursor,
+    /// `REVISION`: a write of one key returns that key's new revision, or null if it is gone.
+    Revision,
 }
 
 impl ServerQuery {

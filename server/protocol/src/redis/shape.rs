@@ -30,7 +30,7 @@ pub enum Shape {
     Rows,
     /// Like [`Shape::Rows`], for a read of these keys. Missing keys have no row.
     RowsOf(Vec<Bytes>),
-    /// For a statement that is a transaction of one command, with a revision as its precondition.
+    /// For a statement that runs as a transaction, to check or to return a revision: the reply of its last command.
     Guarded,
     /// For a published message: this number of subscribers.
     Receivers(usize),

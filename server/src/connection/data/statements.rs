@@ -17,11 +17,14 @@ use crate::redis::{AdminRequest, Shape};
 use crate::resp::ReplyWriter;
 use crate::statement::{self, Limits, ShowTopic, Statement, StatementKind};
 use bytes::Bytes;
-use skink_engine::command::{Action, Command, KeyspaceCommand, Precondition, RowCommand, RowOperation, StringCommand};
+use skink_engine::command::family::keyspace::Property;
+use skink_engine::command::{
+    Action, Command, KeyspaceCommand, Precondition, RowCommand, RowOperation, StringCommand, Transaction,
+};
 use skink_engine::key::{Space, TypeInfo, ValueType};
 use skink_engine::position::Revision;
 use skink_engine::version::ClusterVersion;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use thiserror::Error;
 
@@ -123,6 +126,25 @@ pub(crate) fn use_stored_revisions(statements: &mut [Statement], server: &Server
             *revision = revision.map(|visible| Revision::from_raw(visible.get().saturating_sub(offset)));
         }
     }
+}
+
+/// Makes a write of one key a transaction that ends by reading the key's revision, so that no other write comes between.
+pub(crate) fn ask_for_revision(statements: &mut [Statement]) -> Result<(), InvalidStatements> {
+    let invalid = InvalidStatements::Combination("STATEMENT REVISION takes one statement that writes one key");
+    let [Statement::Command { command, .. }] = statements else { return Err(invalid) };
+    let mut keys = BTreeSet::new();
+    command.footprint(&mut |key, _| keys.extend([(key.space, Bytes::copy_from_slice(key.name))]));
+    let is_write = !command.is_read_only() && !command.is_over_ranges();
+    let Some((database, key)) = keys.pop_first().filter(|_| is_write && keys.is_empty()) else { return Err(invalid) };
+    let inspect = Command::new(database, KeyspaceCommand::Inspect { key, property: Property::Revision });
+    let commands = command.parts().iter().cloned().chain([inspect]).collect();
+    *command = Transaction { preconditions: command.preconditions().into(), commands, all_or_nothing: true }.into();
+    Ok(())
+}
+
+/// Returns whether the last command of a transaction was added by [`ask_for_revision`].
+fn asks_for_revision(transaction: &Transaction) -> bool {
+    matches!(transaction.commands.last().map(|it| &it.action), Some(Action::Keyspace(KeyspaceCommand::Inspect { .. })))
 }
 
 /// Returns whether a statement may start behind unanswered commands. A stale read may not: if the router deferred it,
@@ -230,7 +252,7 @@ fn prepare(command: &mut Command, rows: bool, auth: &Auth, version: ClusterVersi
         Action::Row(RowCommand { key, operation: RowOperation::Get { .. } | RowOperation::Elements { .. } }) => {
             vec![key.clone()]
         }
-        Action::Transaction(transaction) if !transaction.preconditions.is_empty() => return Shape::Guarded,
+        Action::Transaction(it) if !it.preconditions.is_empty() || asks_for_revision(it) => return Shape::Guarded,
         Action::Transaction(transaction) => {
             return Shape::Transaction(
                 transaction.commands.iter_mut().map(|part| prepare(part, rows, auth, version)).collect(),

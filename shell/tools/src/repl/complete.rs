@@ -120,6 +120,7 @@ fn in_statement(unit: &[Token<'_>], typed: &Token<'_>, keys: KeySource<'_>) -> O
         }
         Kind::OpenText | Kind::Number => return None,
         _ if previous.is_any(&["SHOW"]) => matching(typed, syntax::topics()),
+        _ if previous.is_any(&["ERASE"]) => matching(typed, ["RESTORE POINTS"]),
         _ if previous.is_any(&["HOT"]) => matching(typed, ["COMMANDS", "KEYS"]),
         _ if previous.is_any(&["COMMANDS", "KEYS"]) => matching(typed, ["FOR", "LIMIT"]),
         _ if previous.is_any(&["EXPLAIN"]) => {
@@ -158,6 +159,7 @@ fn in_dot_command(unit: &[Token<'_>], typed: &Token<'_>) -> Option<Vec<String>> 
     let [command] = unit else { return None };
     let choices = match command.text {
         ".help" => return Some(matching(typed, first_words())),
+        ".at" => vec!["last", "now"],
         ".mode" => Mode::ALL.map(Mode::name).to_vec(),
         ".output" => vec!["stdout"],
         ".pager" | ".timing" => vec!["off", "on"],

@@ -13,7 +13,7 @@ use super::redirect::{self, OtherShards};
 use super::scope::Scope;
 use super::selection::Selection;
 use super::transaction::{Admission, Transaction, is};
-use crate::client::points::Past;
+use crate::client::points::{Past, PointError};
 use crate::client::shards::Coverage;
 use crate::client::{Client, ClientError, Connector, ErrorCode, Reply, Timeouts};
 use crate::terminal::report;
@@ -161,18 +161,24 @@ impl Connection {
         self.connector.past()
     }
 
-    /// Makes all later requests read a restore point, or the present. No transaction may be open.
+    /// Makes all later requests read the restore point with this number or name, or the present. No transaction may be
+    /// open. Returns the point, or why nothing has changed.
     ///
     /// # Errors
-    /// Fails if no server has the point. Nothing has changed then.
-    pub fn read_at(&mut self, past: Option<Past>) -> Result<(), ShellError> {
-        let (connector, address) = (self.connector.at(past), self.address.clone());
-        let connect = connector.clone();
-        let client = cancellable(self.interrupt.as_ref(), move || connect.reconnect(&address, Timeouts::default()))??;
-        self.transaction.on_disconnect(b"");
-        (self.address, self.client, self.connector) = (client.address().into(), Some(client), connector);
-        self.disconnect_others();
-        Ok(())
+    /// Fails after Ctrl-C.
+    pub fn read_at(&mut self, point: Option<String>) -> Result<Result<Option<&Past>, PointError>, ShellError> {
+        let (connector, address) = (self.connector.clone(), self.address.clone());
+        let connect = move || {
+            let past = point.map(|point| Past::find(&connector, Some(&address), &point)).transpose()?;
+            let connector = connector.at(past);
+            Ok((connector.reconnect(&address, Timeouts::default())?, connector))
+        };
+        Ok(cancellable(self.interrupt.as_ref(), connect)?.map(|(client, connector)| {
+            self.transaction.on_disconnect(b"");
+            (self.address, self.client, self.connector) = (client.address().into(), Some(client), connector);
+            self.disconnect_others();
+            self.past()
+        }))
     }
 
     /// Returns what cancels the requests of an interactive session.

@@ -12,6 +12,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// A parsed dot command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DotCommand {
+    /// `.at POINT`; no point stands for the present.
+    At(Option<String>),
     /// `.help [TOPIC]`
     Help(Option<String>),
     /// `.read FILE`
@@ -35,14 +37,17 @@ pub enum DotCommand {
 }
 
 /// Names that the editor completes.
-pub const DOT_COMMANDS: [&str; 10] =
-    [".help", ".mode", ".output", ".pager", ".quit", ".read", ".tables", ".timing", ".use", ".watch"];
+pub const DOT_COMMANDS: [&str; 11] =
+    [".at", ".help", ".mode", ".output", ".pager", ".quit", ".read", ".tables", ".timing", ".use", ".watch"];
 
 /// Parses a line that starts with a dot. The error describes the expected input.
 pub fn parse(line: &[u8]) -> Result<DotCommand, String> {
     let text = String::from_utf8_lossy(line);
     let words: Vec<&str> = text.trim_end_matches(';').split_whitespace().collect();
     match words.as_slice() {
+        [".at", now] if now.eq_ignore_ascii_case("now") => Ok(DotCommand::At(None)),
+        [".at", point] => Ok(DotCommand::At(Some(point.trim_matches(['\'', '"']).into()))),
+        [".at", ..] => Err("expected .at last, .at now, or a number or name from SHOW RESTORE POINTS;".to_string()),
         [".help"] => Ok(DotCommand::Help(None)),
         [".help", topic, ..] => Ok(DotCommand::Help(Some((*topic).to_string()))),
         [".read"] => Err("expected .read FILE".to_string()),

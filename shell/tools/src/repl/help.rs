@@ -47,9 +47,14 @@ Statements end with a semicolon. Keywords are case-insensitive; strings are 'quo
   CHECKPOINT [HOLD <seconds> | RELEASE];
   COMPACT;                                    frees the space of overwritten and deleted values
   BACKUP TO 'name';                           creates a backup in the server's backup directory
+Restore points keep the data from before each FLUSHALL, DELETE WHERE, UPDATE or import, and each hour, for a day:
+  SHOW RESTORE POINTS;                        lists them; .at reads one, and .help undo explains how keys return
+  CREATE RESTORE POINT 'before-release';
+  ERASE RESTORE POINTS;                       removes all of them, so that deleted data is gone
 Any other line is a Redis command: GET user:1, HSET cart:1 apples 3, INFO, SCAN 0, ...
 Tab completes keywords, commands, keys and tables.
 Shell commands:
+  .at POINT|last|now                          reads a restore point, that of the last mass change, or the present
   .mode table|vertical|list|csv|raw|json      sets the output format
   .output [FILE]                              writes results to FILE, such as users.csv, or to the screen again
   .pager on|off                               shows long results in $PAGER, or prints them
@@ -88,11 +93,26 @@ keys and ask first, skip keys that have changed since the query, and are not ato
   DELETE WHERE KEY IN (SELECT 'user:' || member FROM set('banned'));
 ";
 
+/// The output of `.help undo`.
+const UNDO_HELP: &str = "\
+Look at the data from before the last FLUSHALL, FLUSHDB, DELETE WHERE, change by a query, or import:
+  SHOW RESTORE POINTS;
+  .at last
+  SELECT count(*) FROM keys;
+  .at now
+To bring it back, run this outside the shell, with the same connection options. It shows what it would do, and asks:
+  skink undo
+It keeps later writes, and restores a job queue whole or not at all. See skink undo --help.
+";
+
 /// Returns the overview, or the help on `topic`. The error says that the topic is unknown.
 pub fn text(topic: Option<&str>) -> Result<String, String> {
     let Some(topic) = topic else { return Ok(HELP.to_string()) };
     if ["sql", "select"].iter().any(|name| topic.eq_ignore_ascii_case(name)) {
         return Ok(SQL_HELP.to_string());
+    }
+    if topic.eq_ignore_ascii_case("undo") {
+        return Ok(UNDO_HELP.to_string());
     }
     let is_topic = |word: &str| word.trim_start_matches('.').eq_ignore_ascii_case(topic.trim_start_matches('.'));
     let is_about_topic = |line: &&str| {

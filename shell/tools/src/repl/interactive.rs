@@ -153,6 +153,8 @@ impl Terminal {
             Block::Closed => "skink",
             Block::Open { .. } | Block::Failed => "begin",
         };
+        let point = session.connection().past().map(|past| format!("@{}", past.row.point));
+        let state = format!("{state}{}", point.unwrap_or_default());
         let mut prompt: &str = &match session.connection().database() {
             Some(Space::DEFAULT) => format!("{state}> "),
             Some(database) => format!("{state}[{database}]> "),

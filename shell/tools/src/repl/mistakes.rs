@@ -9,11 +9,14 @@ use skink_protocol::redis::table;
 use skink_protocol::resp::split_inline;
 use skink_protocol::statement::{Limits, Statement, StatementError, is_printable, parse_script};
 
+const ERASES_POINTS: &str = "removes all restore points, so that no earlier mistake can be undone";
 const USE_HINT: &str =
     "the databases are numbered 0 to 15; .use N switches to one, and INFO keyspace counts their keys";
 
 /// Hints for SQL, by its first words. `_` stands for any word.
-const SQL_HINTS: [(&[&str], &str); 18] = [
+const SQL_HINTS: [(&[&str], &str); 20] = [
+    (&["DROP RESTORE"], "ERASE RESTORE POINTS; removes all restore points"),
+    (&["UNDO"], "leave the shell, and run skink undo; to look at the old data first, type .at last"),
     (&["COUNT (", "COUNT *"], "count keys with COUNT; or SELECT count(*) FROM 'prefix%';"),
     (&["SHOW TABLES"], ".tables lists the prefixes of the keys, each of which is a table"),
     (&["SHOW KEYS"], "list keys with SELECT * FROM keys LIMIT 20; or their prefixes with .tables"),
@@ -165,6 +168,9 @@ pub fn deleted_ranges(text: &[u8]) -> Vec<RangeQuery> {
 }
 
 fn effect_of_statements(text: &[u8]) -> Option<&'static str> {
+    if matches!(parse_all(text).as_deref(), Ok([Statement::ErasePoints])) {
+        return Some(ERASES_POINTS);
+    }
     (!deleted_ranges(text).is_empty()).then_some("deletes the keys that match")
 }
 
@@ -177,6 +183,8 @@ fn effect_of_command(command: &[u8]) -> Option<&'static str> {
         Some("deletes every key in the selected database")
     } else if is(0, "REPLICA") && is(1, "REMOVE") {
         Some("removes a replica from the cluster")
+    } else if is(0, "RESTOREPOINT") && is(1, "ERASE") {
+        Some(ERASES_POINTS)
     } else if is(0, "STATEMENT") {
         effect_of_statements(words.last()?)
     } else {

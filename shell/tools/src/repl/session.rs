@@ -400,6 +400,19 @@ impl Session {
             Ok(DotCommand::Read(_) | DotCommand::Use(_) | DotCommand::Watch(..)) if self.block.is_open() => {
                 return self.refuse(".read, .use and .watch are not allowed between BEGIN and COMMIT", origin);
             }
+            Ok(DotCommand::At(_)) if self.block.is_open() || self.connection.is_in_transaction() => {
+                return self.refuse(".at is not allowed in a transaction", origin);
+            }
+            Ok(DotCommand::At(point)) => match self.connection.read_at(point)? {
+                Ok(None) => {}
+                Ok(Some(past)) => {
+                    if self.settings.in_terminal {
+                        report::note(&format!("reading {}; .at now returns to the present", past.describe()));
+                    }
+                    past.warning().iter().for_each(|warning| report::warn(warning));
+                }
+                Err(problem) => return Ok(origin.failed(&format!("ERR {problem}"))),
+            },
             Ok(DotCommand::Read(path)) => return self.read(&path, origin, out),
             Ok(DotCommand::Help(topic)) => match help::text(topic.as_deref()) {
                 Ok(text) => out.write_all(text.as_bytes()).map_err(ShellError::Output)?,

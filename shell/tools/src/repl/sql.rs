@@ -188,6 +188,9 @@ impl Request {
     }
 
     fn change(&self, connection: &mut Connection, confirm: Confirm<'_>) -> Result<Vec<View>, ShellError> {
+        if connection.past().is_some() {
+            return Ok(vec![View::Error("READONLY a restore point cannot be changed; type .at now first".into())]);
+        }
         let (change, sql, edits) = syntax::parse(self.sql.clone())?;
         let (queues, pin) = (self.queues(connection)?, pinner(connection));
         let work = move |progress: Arc<Progress>, _: Emit<'_>| {
@@ -204,7 +207,7 @@ impl Request {
         if targets.count > 0 && !confirm(&change.effect(targets.count))? {
             return Ok(vec![View::Error("not confirmed, so nothing was changed".into())]);
         }
-        Ok(targets.apply(&change, connection))
+        targets.apply(&change, connection)
     }
 }
 

@@ -194,9 +194,12 @@ fn command_string(text: &[u8], quote: u8) -> (usize, Kind) {
 /// Returns the kind of a word at `position` in a unit that starts with `first`.
 fn classify(word: &Token<'_>, language: Language, first: &str, position: usize) -> Kind {
     let is_keyword = match (language, position) {
-        (Language::Statement, _) => [&STATEMENT_KEYWORDS[..], &INNER_KEYWORDS, &QUERY_KEYWORDS, &topics()]
-            .iter()
-            .any(|words| word.is_any(words)),
+        (Language::Statement, _) => {
+            [&STATEMENT_KEYWORDS[..], &INNER_KEYWORDS, &QUERY_KEYWORDS, &topics()]
+                .iter()
+                .any(|words| word.is_any(words))
+                || word.is_any(&["POINT", "POINTS", "RESTORE"])
+        }
         (Language::Dot, _) => position == 0,
         (Language::Command, 0) => table::lookup(first.as_bytes()).is_some(),
         (Language::Command, _) => position == 1 && word.is_any(&subcommands(first)),

@@ -47,7 +47,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     // Whether a full disk refuses it depends on the statement.
     row(
         V0_2,
-        "statement <[ROWS|CURSOR] text|NEXT|SNAPSHOT|SCAN [option ...]|CALL command [argument ...]|CLOSE>",
+        "statement <[ROWS|CURSOR|REVISION] text|NEXT|SNAPSHOT|SCAN [option ...]|CALL command [argument ...]|CLOSE>",
         -2,
         Flags::WRITE.and(Flags::PIECEWISE),
     )
@@ -144,6 +144,7 @@ fn statement(mut reader: ArgumentReader) -> Requested {
         }
         2 if is_next("ROWS") => StatementReply::Rows,
         2 if is_next("CURSOR") => StatementReply::Cursor,
+        2 if is_next("REVISION") => StatementReply::Revision,
         _ => StatementReply::Plain,
     };
     if reply != StatementReply::Plain {

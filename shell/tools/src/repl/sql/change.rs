@@ -1,7 +1,7 @@
 //! `UPDATE` and `DELETE` of the keys that a query finds.
 //!
 //! ```text
-//! query -> one guarded statement for each key, in a temporary file -> confirmation -> the shards
+//! query -> one guarded statement for each key, in a temporary file -> confirmation -> a restore point -> the shards
 //! ```
 //!
 //! The change is not atomic. Each statement has `IF REVISION`, so it skips a key that has changed since the query, and
@@ -19,11 +19,14 @@ use super::query::{self, Finished, Page, Purpose};
 use super::snapshot::Snapshot;
 use super::value::Value;
 use super::warnings;
-use crate::client::{Client, ErrorCode, Reply, Timeouts};
+use crate::client::{Client, ErrorCode, Recorder, Reply, Timeouts};
 use crate::repl::ShellError;
 use crate::repl::connection::{Connection, Resend};
+use crate::repl::interrupt::cancellable;
 use crate::repl::render::{Cell, Grid, View};
 use crate::terminal::progress::{self, Unit};
+use skink_commands::command::restore_point::Cause;
+use skink_commands::key::Space;
 use skink_commands::key::slot::{Slot, SlotSet};
 use skink_protocol::statement::{Literal, Statement, StatementKind};
 use std::collections::BTreeMap;
@@ -39,6 +42,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How often a statement is sent again while its shard has no leader, and the pause before each time.
 const MAX_RETRIES: usize = 30;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// No key has this revision, so an undo takes one that is recorded with it for a later write.
+const UNKNOWN_REVISION: u64 = 1;
 /// The most keys that are remembered for a message.
 const MAX_NAMED: usize = 16;
 
@@ -113,6 +118,8 @@ pub struct Targets {
     /// The query's warnings.
     pub warnings: Vec<String>,
     file: File,
+    /// The highest of their revisions.
+    newest: u64,
     /// The slots of each shard, and the server that was read.
     owners: Vec<(SlotSet, String)>,
 }
@@ -125,7 +132,7 @@ impl Targets {
     pub fn find(catalog: &Catalog, change: &Change) -> Result<Targets, QueryError> {
         let (mut out, mut count, mut found, mut existing) = (BufWriter::new(tempfile::tempfile()?), 0, 0, 0);
         // A misspelled name is the more helpful error, and is known only after the query.
-        let mut refusal = None;
+        let (mut refusal, mut newest) = (None, 0);
         let mut add = |page: Page| {
             let entry = |mut row: Vec<Value>| match row.remove(0) {
                 Value::Text(key) => Ok((key, row)),
@@ -147,7 +154,7 @@ impl Targets {
                 while refusal.is_none()
                     && let Some(row) = scan.next(snapshot)?
                 {
-                    existing += 1;
+                    (existing, newest) = (existing + 1, row.revision.max(newest));
                     match change.statement(&row, computed.remove(&row.key).unwrap_or_default(), snapshot) {
                         Ok(Some(statement)) => {
                             Target { key: row.key, statement }.write(&mut out).map(|()| count += 1)?
@@ -175,7 +182,7 @@ impl Targets {
         }
         let mut file = out.into_inner().map_err(|error| error.into_error())?;
         file.rewind()?;
-        Ok(Targets { count, warnings, file, owners: catalog.with_snapshot(|snapshot| Ok(snapshot.owners()))? })
+        Ok(Targets { count, warnings, file, newest, owners: catalog.with_snapshot(|snapshot| Ok(snapshot.owners()))? })
     }
 
     /// Passes each key to `visit`.
@@ -188,13 +195,25 @@ impl Targets {
         Ok(input.rewind()?)
     }
 
-    /// Sends the statements. Returns the report, which has an error if any key was neither changed nor skipped.
-    pub fn apply(self, change: &Change, connection: &mut Connection) -> Vec<View> {
+    /// Takes a restore point, and sends the statements. Returns the report, which has an error if any key was neither
+    /// changed nor skipped.
+    ///
+    /// # Errors
+    /// Fails, before anything has changed, if a shard cannot be asked for its point.
+    pub fn apply(self, change: &Change, connection: &mut Connection) -> Result<Vec<View>, ShellError> {
         let (connector, address) = connection.server();
-        let connect =
-            |server: &String| connector.named_by(&address, std::slice::from_ref(server)).connect(Timeouts::default());
-        let shards = self.owners.iter().map(|(slots, server)| (slots.clone(), connect(server).ok())).collect();
-        let mut sender = Sender { connection, shards, report: Report::default() };
+        let cause = if let Change::Delete = change { Cause::Delete } else { Cause::Update };
+        let mut shards = Vec::new();
+        for (slots, server) in self.owners.iter().filter(|_| self.count > 0) {
+            let named = connector.named_by(&address, std::slice::from_ref(server));
+            // The shell's own list of servers lets the record fail over.
+            let servers = if self.owners.len() == 1 && *server == address { connector.clone() } else { named.clone() };
+            let begin = move || Recorder::begin(&servers, cause, Some(self.newest));
+            let recorder = cancellable(connection.interrupt(), begin)??;
+            shards.push(Shard { slots: slots.clone(), client: named.connect(Timeouts::default()).ok(), recorder });
+        }
+        let (database, deletes) = (connector.database(), cause == Cause::Delete);
+        let mut sender = Sender { connection, shards, database, deletes, report: Report::default() };
         let (bar, mut input) = (progress::bar("changing", Unit::Keys, Some(self.count)), BufReader::new(self.file));
         let mut left = self.count;
         // Returns whether keys are left. The pause of zero only checks for a cancellation.
@@ -211,7 +230,7 @@ impl Targets {
         };
         let stopped =
             std::iter::repeat_with(&mut send_batch).find(|more| !matches!(more, Ok(true))).and_then(Result::err);
-        sender.report.into_views(change, self.count, stopped)
+        Ok(sender.report.into_views(change, self.count, stopped))
     }
 }
 
@@ -264,12 +283,22 @@ impl Report {
     }
 }
 
-/// Sends statements to their shards.
+/// The connections to a shard.
+struct Shard {
+    slots: SlotSet,
+    /// `None` once it has failed.
+    client: Option<Client>,
+    /// `None` if the change has no restore point there.
+    recorder: Option<Recorder>,
+}
+
+/// Sends statements to their shards, and records the keys that they change.
 struct Sender<'a> {
     /// It follows redirections and fails over, but takes one statement at a time.
     connection: &'a mut Connection,
-    /// A connection for each shard's slots, unless it has failed.
-    shards: Vec<(SlotSet, Option<Client>)>,
+    shards: Vec<Shard>,
+    database: Space,
+    deletes: bool,
     report: Report,
 }
 
@@ -281,9 +310,10 @@ impl Sender<'_> {
     fn send(&mut self, batch: &[(Vec<u8>, String)]) -> Result<(), ShellError> {
         let mut stop = None;
         for shard in 0..self.shards.len() {
-            let (slots, client) = &mut self.shards[shard];
+            let Shard { slots, client, recorder } = &mut self.shards[shard];
+            let asks_revision = recorder.is_some() && !self.deletes;
             let own = Vec::from_iter(batch.iter().filter(|(key, _)| slots.contains(Slot::of(key))));
-            let requests = own.iter().map(|(_, text)| vec![&b"STATEMENT"[..], text.as_bytes()]);
+            let requests = own.iter().map(|(_, text)| request(text, asks_revision));
             let replies = match client.as_mut().map(|client| client.pipeline(requests)) {
                 Some(Ok(replies)) => replies,
                 Some(Err(error)) => {
@@ -293,21 +323,35 @@ impl Sender<'_> {
                 None => vec![Reply::Error("TRYAGAIN".into()); own.len()],
             };
             for ((key, text), reply) in own.into_iter().zip(replies) {
-                self.settle(key, text, reply, &mut stop);
+                let revision = self.settle(key, &request(text, asks_revision), reply, &mut stop);
+                if let (Some(revision), Some(recorder)) = (revision, &mut self.shards[shard].recorder) {
+                    recorder.add(self.database, key, if self.deletes { 0 } else { revision });
+                }
             }
+            self.shards[shard].recorder.iter_mut().for_each(Recorder::flush);
             stop.take().map_or(Ok(()), Err)?;
         }
         Ok(())
     }
 
     /// Records the outcome of a statement, after sending it again if it has none yet and nothing has stopped the run.
-    fn settle(&mut self, key: &[u8], text: &str, mut reply: Reply, stop: &mut Option<ShellError>) {
+    /// Unless the key is certainly unchanged, returns the number in the reply, 0 for none, or `UNKNOWN_REVISION`.
+    fn settle(
+        &mut self,
+        key: &[u8],
+        request: &[&[u8]],
+        mut reply: Reply,
+        stop: &mut Option<ShellError>,
+    ) -> Option<u64> {
         use ErrorCode::{
             ClusterDown, ConditionFailed, Generic, Loading, Moved, NotFound, TryAgain, Uncertain, WrongType,
         };
         let mut is_uncertain = false;
         for retries in 0.. {
-            let Reply::Error(error) = reply else { return self.report.done += 1 };
+            let Reply::Error(error) = reply else {
+                self.report.done += 1;
+                return Some(reply.number().unwrap_or(0));
+            };
             let code = ErrorCode::of(&error);
             is_uncertain |= code == Uncertain;
             match code {
@@ -319,21 +363,25 @@ impl Sender<'_> {
                     *stop = stop.take().or((retries == MAX_RETRIES).then_some(ShellError::Refused(error)));
                     break;
                 }
-                ConditionFailed | NotFound => return self.report.skipped.add(key),
+                ConditionFailed | NotFound => {
+                    self.report.skipped.add(key);
+                    return None;
+                }
                 _ => {
                     // Only these two can be about one key.
                     if !matches!(code, WrongType | Generic) {
                         stop.get_or_insert(ShellError::Refused("the other keys would fail too".into()));
                     }
                     self.report.first_error.get_or_insert(error);
-                    return self.report.failed.add(key);
+                    self.report.failed.add(key);
+                    return None;
                 }
             }
             if let Err(cancelled) = self.connection.pause(if retries == 0 { Duration::ZERO } else { RETRY_PAUSE }) {
                 *stop = Some(cancelled);
                 break;
             }
-            reply = match self.connection.request(&[b"STATEMENT", text.as_bytes()], Resend::Never) {
+            reply = match self.connection.request(request, Resend::Never) {
                 Ok(reply) => reply,
                 Err(error) => Reply::Error(format!("UNCERTAIN {error}")),
             };
@@ -341,5 +389,11 @@ impl Sender<'_> {
         if is_uncertain {
             self.report.uncertain.add(key);
         }
+        is_uncertain.then_some(UNKNOWN_REVISION)
     }
+}
+
+fn request(statement: &str, asks_revision: bool) -> Vec<&[u8]> {
+    let words = ["STATEMENT"].into_iter().chain(asks_revision.then_some("REVISION")).chain([statement]);
+    words.map(str::as_bytes).collect()
 }

@@ -3,6 +3,7 @@
 //! A restore opens a `BackupFolder` and copies one segment after another. Taking a backup uses the same functions
 //! (`copy_to_new`, `copy_image`), with a checkpoint as their source.
 
+use crate::backup::archive::{Point, Points};
 use crate::directory::create::MAX_SEGMENTS;
 use crate::directory::manifest::Manifest;
 use crate::directory::{Directory, MAX_SEGMENT_LEN, place};
@@ -221,4 +222,18 @@ pub(super) fn copy_image(
     };
     files::remove_incrementally(disk, to)?;
     Err(damage)
+}
+
+impl Points {
+    /// Opens a backup, to be read like a point. It may belong to any cluster, and is read as if it had all slots.
+    ///
+    /// # Errors
+    /// Fails if the folder is not a complete backup of a supported version, or on an IO error.
+    pub fn open_backup(&self, folder: &Path) -> Result<Arc<Point>, Fault> {
+        self.adopt(folder, |environment| {
+            let (_, mut manifest) = BackupFolder::open(environment, folder)?;
+            manifest.settings.ownership = Arc::default();
+            Ok(manifest)
+        })
+    }
 }

@@ -33,7 +33,7 @@ pub use commands::clients::{CLIENT_IDS_PER_REPLICA, ClientFilter, ClientType};
 pub use commands::cluster::{ClusterQuery, SlotRequest};
 pub use commands::function::{FunctionRequest, RestorePolicy};
 pub use commands::pubsub::{PubSubRequest, Question, SubscriptionKind};
-pub use commands::restore_points::{MAX_POINT_NAME_LEN, MAX_RECORDED_LEN, PointRequest, point_name};
+pub use commands::restore_points::{MAX_RECORDED_LEN, PointRequest};
 pub use commands::script::{ScriptName, ScriptRequest};
 pub use commands::snapshot::{Contents, KeyScan, KeySelection, MAX_SCAN_FIELDS, SnapshotRequest};
 pub use commands::tracking::{TrackingMode, TrackingOptions, TrackingRequest};

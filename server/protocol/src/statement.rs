@@ -45,6 +45,7 @@ mod grammar;
 mod group;
 mod hint;
 mod literal;
+mod point_name;
 mod print;
 mod search;
 pub mod show;
@@ -61,6 +62,7 @@ pub use decimal::Decimal;
 pub use error::StatementError;
 pub use group::{GroupError, GroupProblem, group};
 pub use literal::{Field, Literal, is_printable};
+pub(crate) use point_name::point_name;
 pub use search::{FieldCondition, Operand, Predicate, Search, SearchOutput};
 
 use error::Failure;

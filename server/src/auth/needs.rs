@@ -156,7 +156,8 @@ impl<'a> Needs<'a> {
             Statement::Show(ShowTopic::Queues) => {
                 Needs::commands(&["scan", "sscan", "llen", "lindex", "zrange", "hget"]).and_read_all_keys()
             }
-            // Any user who may read a key may read its past. What else the rows reveal is left out for those who may not.
+            // Any user who may read a key may read its past. What else the rows reveal is left out for those who may
+            // not.
             Statement::Show(ShowTopic::RestorePoints) => Needs::default(),
             Statement::CreatePoint(_) => Needs::commands(&["restorepoint|create"]),
             Statement::ErasePoints => Needs::commands(&["restorepoint|erase"]),

@@ -7,7 +7,6 @@ pub(super) mod acl;
 pub(super) mod audit;
 pub(super) mod backup;
 pub(super) mod export;
-pub(super) mod points;
 pub(super) mod settings;
 
 use super::pinned::transfer::record_gaps;
@@ -109,7 +108,7 @@ pub(super) fn execute(
 }
 
 /// Returns the reply to a request that has failed. A stopping replica refuses the checkpoint that most of them need.
-fn failure(replica: &Replica, what: &str, error: impl Display) -> Frame {
+pub(super) fn failure(replica: &Replica, what: &str, error: impl Display) -> Frame {
     let code = if replica.is_stopping() { "TRYAGAIN" } else { "ERR" };
     Frame::error(format!("{code} {what}: {error}"))
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod blocking;
 mod flush;
+pub(super) mod points;
 pub(super) mod queues;
 pub(super) mod router;
 pub(super) mod scripts;

@@ -10,8 +10,9 @@
 //! The *pipeline* keeps the replies in the order of the requests, and the *router* chooses how a command executes.
 //! `Turn::Taken` tells the router that the request has already started. A `Shape` says how a reply is presented.
 
-use super::admin::{backup, export, points};
+use super::admin::{backup, export};
 use super::data::blocking::Blocking;
+use super::data::points;
 use super::data::router::{self, Router, Turn};
 use super::data::statements::{self, PendingStatements};
 use super::data::{scripts, transaction};

@@ -78,8 +78,8 @@ pub(crate) fn rows(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Resu
     Ok(listing.rows)
 }
 
-/// Describes which keys belong together, as `[database, name, prefixes, keys]` for each queue. A job of BullMQ or RQ has
-/// keys of its own, and those of RQ do not name their queue. A null name says that the list is incomplete.
+/// Describes which keys belong together, as `[database, name, prefixes, keys]` for each queue. A job of BullMQ or RQ
+/// has keys of its own, and those of RQ do not name their queue. A null name says that the list is incomplete.
 pub(crate) fn groups(server: &ServerContext, cut: &PinnedCut, now_ms: u64) -> Result<Vec<Frame>, Fault> {
     let (mut reader, mut groups) = (Reader::new(cut, now_ms), Vec::new());
     for database in Space::databases().filter(|database| cut.key_count_in(*database) > 0) {

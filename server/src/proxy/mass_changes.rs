@@ -14,15 +14,30 @@ use skink_engine::key::Space;
 use skink_engine::position::{Instance, Revision};
 use skink_replication::batch::{BatchOutcome, WriteError};
 use skink_replication::runtime::Replica;
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+use thiserror::Error;
 
 /// For how long no point is attempted after one has failed.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// A point and the revision of a change's note, or why there are none.
-pub(crate) type Prepared = Result<(Instance, Revision), String>;
+pub(crate) type Prepared = Result<(Instance, Revision), NoPoint>;
+
+/// Why a change has no point. The change may go on.
+#[derive(Debug, Error)]
+#[error("{0}")]
+pub(crate) struct NoPoint(Cow<'static, str>);
+
+impl NoPoint {
+    pub(crate) const STOPPED: NoPoint = NoPoint(Cow::Borrowed("the server is stopping"));
+
+    pub(crate) fn new(reason: impl ToString) -> NoPoint {
+        NoPoint(reason.to_string().into())
+    }
+}
 
 /// The preparations of one server.
 pub(crate) struct MassChanges {
@@ -82,7 +97,8 @@ impl MassChanges {
         });
     }
 
-    /// Returns whether the deletion of a script may go on. Otherwise this prepares for it, and the script must run again.
+    /// Returns whether the deletion of a script may go on. Otherwise this prepares for it, and the script must run
+    /// again.
     pub(crate) fn admit_script(self: &Arc<Self>, change: Change) -> bool {
         let is_prepared = self.is_prepared(&change);
         if !is_prepared && !self.is_script_waiting.swap(true, Ordering::AcqRel) {
@@ -94,27 +110,25 @@ impl MassChanges {
 
     /// Notes a change with a new point, or with a recent one that includes the revision `after`. `done` must not block.
     pub(crate) fn prepare(&self, change: Change, after: Revision, done: impl FnOnce(Prepared) + Send + 'static) {
-        let Some(replica) = self.replica.upgrade() else { return done(Err(STOPPED.into())) };
+        let Some(replica) = self.replica.upgrade() else { return done(Err(NoPoint::STOPPED)) };
         let (points, weak) = (replica.engine().archive().points(), Weak::clone(&self.replica));
         match points.prepare(&change, after) {
-            Preparation::Done => done(Err(points.obstacle().unwrap_or("it shares an earlier one").into())),
+            Preparation::Done => done(Err(NoPoint::new(points.obstacle().unwrap_or("it shares an earlier one")))),
             Preparation::Note(point, change) => note(&replica, point, change, done),
             Preparation::Take => replica.take_point(Box::new(move |taken| match (taken, weak.upgrade()) {
                 (Ok(info), Some(replica)) if replica.engine().archive().points().get(info.instance).is_some() => {
                     note(&replica, info.instance, change, done)
                 }
-                (Ok(_), Some(_)) => done(Err("this replica could not keep it; see its log".into())),
-                (Ok(_), None) => done(Err(STOPPED.into())),
-                (Err(refusal), _) => done(Err(refusal.to_string())),
+                (Ok(_), Some(_)) => done(Err(NoPoint::new("this replica could not keep it; see its log"))),
+                (Ok(_), None) => done(Err(NoPoint::STOPPED)),
+                (Err(refusal), _) => done(Err(NoPoint::new(refusal))),
             })),
         }
     }
 }
 
-const STOPPED: &str = "the server is stopping";
-
 fn note(replica: &Replica, point: Instance, change: Change, done: impl FnOnce(Prepared) + Send + 'static) {
-    let reply = move |outcome| done(written(outcome).map(|it| (point, it)).map_err(|error| error.to_string()));
+    let reply = move |outcome| done(written(outcome).map(|it| (point, it)).map_err(NoPoint::new));
     replica.note_point(PointNote::Change(point, change), Box::new(reply));
 }
 

@@ -54,7 +54,8 @@ pub enum Command {
     Shell(ShellArguments),
     /// Bring back the keys of a wrong FLUSHALL, DELETE, UPDATE or import, while the cluster serves.
     ///
-    /// It reads them from a restore point, shows what it would restore, and asks. It is safe to interrupt and to repeat.
+    /// It reads them from a restore point, shows what it would restore, and asks. It is safe to interrupt and to
+    /// repeat.
     Undo(UndoArguments),
     /// Verify every checksum in a data directory or backup.
     Verify(VerifyArguments),

@@ -139,7 +139,8 @@ pub struct Settings {
     /// Keep this much history, such as 24h or 7d, for skink restore --until; backups include it [default: off]
     #[arg(long, value_name = "DURATION")]
     pub retention: Option<Retention>,
-    /// Keep the data from before mass changes, and from each hour, for a day; off also removes what is kept [default: on]
+    /// Keep the data from before mass changes, and from each hour, for a day; off also removes what is kept [default:
+    /// on]
     #[arg(long, value_name = "STATE")]
     pub restore_points: Option<Switch>,
     /// Algorithm that finds non-conflicting commands to execute in parallel [default: table]

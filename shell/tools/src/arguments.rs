@@ -192,15 +192,15 @@ pub struct UndoArguments {
     /// The number or name of a restore point [default: only the last mass change]
     #[arg(value_name = "POINT")]
     pub point: Option<String>,
-    /// Restore only the keys that match this pattern, such as 'user:*'. Can be repeated. It is required for an hourly or
-    /// a named point
+    /// Restore only the keys that match this pattern, such as 'user:*'. Can be repeated. It is required for an hourly
+    /// or a named point
     #[arg(long = "match", value_name = "PATTERN")]
     pub matches: Vec<String>,
     /// Also restore the keys that have been written since, except those of job queues.
     #[arg(long)]
     pub overwrite: bool,
-    /// Replace this job queue although it has been used since; its newer jobs are deleted. Stop its clients first. Can be
-    /// repeated
+    /// Replace this job queue although it has been used since; its newer jobs are deleted. Stop its clients first. Can
+    /// be repeated
     #[arg(long, value_name = "NAME")]
     pub replace_queue: Vec<String>,
     /// Do not ask.

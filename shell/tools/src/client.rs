@@ -14,6 +14,7 @@ mod error_reply;
 pub mod info;
 pub(crate) mod merge;
 mod pager;
+mod past;
 pub mod points;
 mod read_ahead;
 mod recorder;

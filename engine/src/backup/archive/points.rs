@@ -20,11 +20,11 @@ mod tests;
 pub use point::Point;
 
 use super::{link_base, millis};
-use crate::backup::source::BackupFolder;
 use crate::checkpoint::{Checkpoints, Cut, PinnedCheckpoint};
 use crate::command::restore_point::{Cause, Change, ChangedKeys, PointNote};
 use crate::directory::OpenDirectory;
 use crate::directory::manifest::Manifest;
+use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
 use crate::pacing::disk_space::DiskSpace;
@@ -190,8 +190,8 @@ impl Points {
         point.read_keys(change, part)
     }
 
-    /// Returns what must precede a change. It can share only a point that includes the revision `after`. Performs no IO,
-    /// apart from measuring the disk.
+    /// Returns what must precede a change. It can share only a point that includes the revision `after`. Performs no
+    /// IO, apart from measuring the disk.
     pub fn prepare(&self, change: &Change, after: Revision) -> Preparation {
         if self.obstacle().is_some() {
             return Preparation::Done;
@@ -282,13 +282,12 @@ impl Points {
         result.inspect_err(|fault| tracing::warn!(%fault, "failed to maintain the restore points")).unwrap_or_default()
     }
 
-    /// Opens a backup, to be read like a point. It may belong to any cluster, and is read as if it had all slots.
-    ///
-    /// # Errors
-    /// Fails if the folder is not a complete backup of a supported version, or on an IO error.
-    pub fn open_backup(&self, folder: &Path) -> Result<Arc<Point>, Fault> {
-        let (_, mut manifest) = BackupFolder::open(&self.data.environment, folder)?;
-        manifest.settings.ownership = Arc::default();
-        Ok(Arc::new(Point::new(Arc::clone(&self.data), folder.into(), manifest)))
+    /// Returns a folder with the manifest that `open` finds there, to be read like a point.
+    pub(in crate::backup) fn adopt(
+        &self,
+        folder: &Path,
+        open: impl FnOnce(&Environment) -> Result<Manifest, Fault>,
+    ) -> Result<Arc<Point>, Fault> {
+        Ok(Arc::new(Point::new(Arc::clone(&self.data), folder.into(), open(&self.data.environment)?)))
     }
 }

@@ -1,11 +1,11 @@
 //! The statement parser. It uses no recursion, and one token of lookahead except to tell fields from keys.
 
 use super::error::Failure;
+use super::point_name::{MAX_POINT_NAME_LEN, point_name};
 use super::terms::{NewValue, field, key, new_value, value};
 use super::token::{Token, Tokens, shown};
 use super::where_clause;
 use super::{Located, ShowTopic, Statement, StatementKind};
-use crate::redis::{MAX_POINT_NAME_LEN, point_name};
 use bytes::Bytes;
 use skink_commands::command::family::keyspace::ExpiryRule;
 use skink_commands::command::{

@@ -65,7 +65,7 @@ fn survey(tokens: &mut Tokens<'_>) -> Result<Option<Survey>, Failure> {
         (Subject::Script(String::from_utf8_lossy(&sha).to_ascii_lowercase()), usize::MAX)
     } else {
         for topic in ShowTopic::ALL {
-            if tokens.keyword(topic.keyword())? {
+            if tokens.keyword(topic.keyword().split(' ').next().unwrap_or_default())? {
                 return Ok(None);
             }
         }

@@ -3,11 +3,12 @@
 //! A request with one statement returns its result; one with several returns an array of results. Results
 //! have the format of the equivalent Redis commands. With `ROWS`, reads return rows of key, value, revision and expiry.
 
+use super::points;
 use super::router::{Router, Turn};
 use super::watch::Watches;
 use crate::auth::needs::Needs;
 use crate::connection::admin;
-use crate::connection::admin::{audit, points};
+use crate::connection::admin::audit;
 use crate::connection::pipeline::input::ENTRY_OVERHEAD;
 use crate::connection::pipeline::operation::Effect;
 use crate::connection::session::auth::Auth;
@@ -128,7 +129,8 @@ pub(crate) fn use_stored_revisions(statements: &mut [Statement], server: &Server
     }
 }
 
-/// Makes a write of one key a transaction that ends by reading the key's revision, so that no other write comes between.
+/// Makes a write of one key a transaction that ends by reading the key's revision, so that no other write comes
+/// between.
 pub(crate) fn ask_for_revision(statements: &mut [Statement]) -> Result<(), InvalidStatements> {
     let invalid = InvalidStatements::Combination("STATEMENT REVISION takes one statement that writes one key");
     let [Statement::Command { command, .. }] = statements else { return Err(invalid) };

@@ -285,8 +285,8 @@ impl Source {
         tense.point().map_or(Source::Present { is_stale }, Source::Past)
     }
 
-    /// Advances the ordered time if it decides expiry, so that a later cut includes no keys that have expired. The error
-    /// is the reply.
+    /// Advances the ordered time if it decides expiry, so that a later cut includes no keys that have expired. The
+    /// error is the reply.
     pub(crate) async fn settle(self, context: &ThreadContext) -> Result<Settled, OperationResult> {
         let uses_local_clock = match self {
             Source::Present { is_stale } => uses_local_clock(&context.server.replica, is_stale),
@@ -300,8 +300,8 @@ impl Source {
 }
 
 impl Settled {
-    /// Pins the state. Also returns the time at which to evaluate expiry, in milliseconds since the Unix epoch. The error
-    /// is the reply.
+    /// Pins the state. Also returns the time at which to evaluate expiry, in milliseconds since the Unix epoch. The
+    /// error is the reply.
     pub(crate) async fn pin(&self, replica: &Arc<Replica>) -> Result<(State, u64), OperationResult> {
         let is_stale = match &self.source {
             Source::Present { is_stale } => *is_stale,

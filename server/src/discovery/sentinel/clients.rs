@@ -42,8 +42,8 @@ pub(crate) enum Inquiry {
         id: u64,
         prefixes: Vec<Bytes>,
     },
-    /// The only one that is not about clients. It is answered with the peer's number and its restore points, without the
-    /// keys that each change has deleted. Since version 10.
+    /// The only one that is not about clients. It is answered with the peer's number and its restore points, without
+    /// the keys that each change has deleted. Since version 10.
     Points,
 }
 

@@ -1,6 +1,6 @@
 //! Client authentication and verification of the server's TLS certificate.
 
-use super::points::Past;
+use super::past::Past;
 use super::servers::Endpoint;
 use crate::client::secret::{self, SecretError};
 use clap::Args;

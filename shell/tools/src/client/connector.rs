@@ -1,6 +1,6 @@
 //! Connects to the first server of a list that answers.
 
-use super::points::Past;
+use super::past::Past;
 use super::{Access, AccessArguments, AccessError, Client, ClientError, DEFAULT_ADDRESS, Reply, ServerList, Timeouts};
 use clap::Args;
 use skink_commands::key::Space;

@@ -44,10 +44,13 @@ impl Reply {
         if let Reply::Array(items) | Reply::Set(items) = self { Some(items) } else { None }
     }
 
-    /// Parses a string of digits.
+    /// Returns an integer that is not negative, or parses a string of digits.
     pub fn number(&self) -> Option<u64> {
-        let Reply::Bulk(digits) = self else { return None };
-        std::str::from_utf8(digits).ok()?.parse().ok()
+        match self {
+            Reply::Bulk(digits) => std::str::from_utf8(digits).ok()?.parse().ok(),
+            Reply::Integer(number) => u64::try_from(*number).ok(),
+            _ => None,
+        }
     }
 
     /// Converts the reply to `TIME` to milliseconds since the Unix epoch.

@@ -1,5 +1,5 @@
-//! The writes of `skink undo`. They are those of an import that keeps existing keys, except for versions that the caller
-//! names by their revision.
+//! The writes of `skink undo`. They are those of an import that keeps existing keys, except for versions that the
+//! caller names by their revision.
 
 use super::routed::Routed;
 use super::target::{Batch, Target, TargetError};

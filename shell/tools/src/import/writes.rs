@@ -18,8 +18,8 @@
 //! The staging key's name follows from the final one, so the first `DEL` removes what an interrupted import has left.
 //!
 //! The write that ends a key can share a transaction with two more commands. A *guard* before it deletes the key if it
-//! has a certain revision, so that a write which keeps existing keys replaces only that version. `RESTOREPOINT REVISION`
-//! after it tells the new revision.
+//! has a certain revision, so that a write which keeps existing keys replaces only that version. `RESTOREPOINT
+//! REVISION` after it tells the new revision.
 
 use super::keyspace::groups;
 use super::redirect::Redirecting;
@@ -320,7 +320,8 @@ impl Writes {
         self.end_key(key, vec![guard(key, revision)], Meaning::Deleted, Place::NONE);
     }
 
-    /// Adds the last requests of a key, with its guard and the question for its revision, as one request or transaction.
+    /// Adds the last requests of a key, with its guard and the question for its revision, as one request or
+    /// transaction.
     fn end_key(&mut self, key: &[u8], mut requests: Vec<Request>, meaning: Meaning, place: Place) {
         let (revision, has_revision) = (self.guards.remove(key), self.revisions.is_some());
         requests.splice(..0, revision.map(|revision| guard(key, revision)));

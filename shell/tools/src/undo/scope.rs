@@ -35,7 +35,8 @@ pub struct Queue {
 struct Database {
     deleted: Vec<(Range, Option<Matcher>)>,
     recorded: BTreeMap<Vec<u8>, Option<u64>>,
-    /// The index of the queue that has each of these keys, and of the one that has all keys with each of these prefixes.
+    /// The index of the queue that has each of these keys, and of the one that has all keys with each of these
+    /// prefixes.
     queue_keys: BTreeMap<Vec<u8>, usize>,
     queue_prefixes: BTreeMap<Vec<u8>, usize>,
 }
@@ -50,7 +51,8 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Reads the changes after a point from its `shards`: all of them, or with `is_last` only the one that `past` names.
+    /// Reads the changes after a point from its `shards`: all of them, or with `is_last` only the one that `past`
+    /// names.
     pub fn read(past: &Past, shards: &[Connector], is_last: bool, patterns: &[String]) -> Result<Scope, UndoError> {
         let filter = KeyFilter::new(patterns, &[]);
         let mut scope = Scope { databases: BTreeMap::new(), queues: Vec::new(), filter, is_by_pattern: false };

@@ -40,7 +40,8 @@ const OPEN_TIME: Duration = Duration::from_secs(60);
 /// What maintenance remembers between its steps.
 #[derive(Default)]
 pub(super) struct Upkeep {
-    /// The time and the digest of the newest point, even if it is gone. Before the first, those of the state at startup.
+    /// The time and the digest of the newest point, even if it is gone. Before the first, those of the state at
+    /// startup.
     last: (u64, Option<u64>),
     /// The last checkpoint that was considered as an hourly point, and the time at which to do so again.
     considered: (Instance, u64),
@@ -92,7 +93,8 @@ impl Points {
                 let point = Point::new(Arc::clone(&self.data), folder.clone(), Manifest::read(disk, &folder)?);
                 point.load_notes().map(|()| point)
             };
-            // If startup has fallen back to an older checkpoint, it overwrites the bytes that a point shares with it (S1).
+            // If startup has fallen back to an older checkpoint, it overwrites the bytes that a point shares with it
+            // (S1).
             let removed =
                 match Manifest::instance_of_name(&name).filter(|it| *it <= self.first_checkpoint).map(|_| read()) {
                     Some(Ok(point)) if point.manifest.shape == self.data.format.shape => {

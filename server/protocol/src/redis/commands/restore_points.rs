@@ -9,14 +9,13 @@ use crate::redis::key_specs::READS_SECOND;
 use crate::redis::rules::AFTER_ALL;
 use crate::redis::table::{CommandSpec, Flags, Release, Requested, Row};
 use crate::redis::{ConnectionRequest, RequestError};
+use crate::statement::point_name;
 use bytes::Bytes;
 use skink_commands::command::family::keyspace::Property;
 use skink_commands::command::restore_point::{Cause, ChangedKeys};
 use skink_commands::command::{KeyspaceCommand, MAX_KEY_LEN};
 use skink_commands::position::{Instance, Revision};
 
-/// The most bytes in the name of a point.
-pub const MAX_POINT_NAME_LEN: usize = 64;
 /// No key follows this many bytes in one `RESTOREPOINT RECORD`. Each key counts 16 more than it has.
 pub const MAX_RECORDED_LEN: usize = 128 << 10;
 
@@ -30,8 +29,8 @@ pub enum PointRequest {
     /// `READ`: the connection reads the point of the shard with this name, or of any shard. Without any, it returns to
     /// the present.
     Read(Vec<(Option<Bytes>, Instance)>),
-    /// `BEGIN`: a change is about to start. It may share a point that includes this revision. Answer with the numbers of
-    /// the point and the change, or with the reason why there is no point.
+    /// `BEGIN`: a change is about to start. It may share a point that includes this revision. Answer with the numbers
+    /// of the point and the change, or with the reason why there is no point.
     Begin(Cause, Revision),
     /// `RECORD`: a change after this point has written some keys.
     Record(Instance, ChangedKeys),
@@ -94,22 +93,6 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .runs(AFTER_ALL, "Returns which keys belong to each job queue.", |_| Ok(PointRequest::Queues.into())),
     row("restorepoint|help", 2, Flags::LOADING).help(),
 ];
-
-/// Checks the name of a point, which must differ from the other ways of naming one.
-///
-/// # Errors
-/// States the rule.
-pub fn point_name(name: &[u8]) -> Result<String, &'static str> {
-    let is_valid = name.len() <= MAX_POINT_NAME_LEN
-        && name.first().is_some_and(u8::is_ascii_alphabetic)
-        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
-        && !name.eq_ignore_ascii_case(b"last")
-        && !name.eq_ignore_ascii_case(b"now");
-    is_valid.then(|| String::from_utf8_lossy(name).into()).ok_or(
-        "the name of a restore point starts with a letter, has up to 64 letters, digits, hyphens, underscores and \
-         dots, and is neither last nor now",
-    )
-}
 
 fn point(reader: &mut ArgumentReader) -> Result<Instance, RequestError> {
     u64::try_from(reader.integer()?).ok().and_then(Instance::new).ok_or(RequestError::NotAnInteger)

@@ -1,6 +1,7 @@
 //! `RESTOREPOINT` and the statements about restore points.
 
 use crate::auth::needs::Needs;
+use crate::connection::admin::failure;
 use crate::connection::pinned::state::Tense;
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::operation::{Effect, Operation, OperationResult};
@@ -10,7 +11,7 @@ use crate::history::{Event, Kind};
 use crate::observability::points::rows;
 use crate::proxy::barrier::{read_settings, unless_stalled};
 use crate::proxy::errors::write_error_text;
-use crate::proxy::mass_changes::{Prepared, written};
+use crate::proxy::mass_changes::{NoPoint, Prepared, written};
 use crate::resp::Frame;
 use crate::statement::show::to_table;
 use crate::util::blocking::run_blocking;
@@ -68,8 +69,8 @@ pub(crate) fn show(server: &Arc<ServerContext>, auth: &Auth) -> Operation {
 async fn prepare(server: &ServerContext, change: Change, after: Revision) -> Prepared {
     let (sender, done) = oneshot::channel();
     server.mass_changes.prepare(change, after, move |prepared| drop(sender.send(prepared)));
-    let prepared = unless_stalled(Arc::clone(&server.replica), done, |errors| errors.refused.to_string()).await;
-    prepared.unwrap_or_else(|_| Err("the server is stopping".into()))
+    let prepared = unless_stalled(Arc::clone(&server.replica), done, |errors| NoPoint::new(errors.refused)).await;
+    prepared.unwrap_or(Err(NoPoint::STOPPED))
 }
 
 /// Takes a point with a name, and answers with its number.
@@ -78,7 +79,7 @@ pub(crate) fn create(server: &Arc<ServerContext>, auth: &Auth, name: String, pip
     pipeline.start(Box::pin(async move {
         OperationResult::Frame(match prepare(&server, change, Instance::MAX.revision(0)).await {
             Ok((point, _)) => Frame::Integer(point.get() as i64),
-            Err(reason) => super::failure(&server.replica, "no restore point was taken", reason),
+            Err(reason) => failure(&server.replica, "no restore point was taken", reason),
         })
     }));
 }
@@ -97,9 +98,10 @@ pub(crate) fn begin(server: &Arc<ServerContext>, auth: &Auth, cause: Cause, afte
                 Event::new(Kind::Change, format_args!("{what}, after restore point {point}")).at_revision(change.get()),
                 Frame::Array([point.get(), change.get()].map(|number| Frame::Integer(number as i64)).into()),
             ),
-            Err(reason) => {
-                (Event::new(Kind::Change, format_args!("{what}, without a restore point")), Frame::bulk(reason))
-            }
+            Err(reason) => (
+                Event::new(Kind::Change, format_args!("{what}, without a restore point")),
+                Frame::bulk(reason.to_string()),
+            ),
         };
         server.history.record(event.by(actor));
         OperationResult::Frame(reply)
@@ -147,7 +149,7 @@ pub(crate) fn erase(server: &Arc<ServerContext>, pipeline: &mut Pipeline) {
         };
         match with_points(&server, remove).await {
             Ok(()) => acknowledge(result),
-            Err(fault) => OperationResult::Frame(super::failure(&server.replica, "the erasure did not finish", fault)),
+            Err(fault) => OperationResult::Frame(failure(&server.replica, "the erasure did not finish", fault)),
         }
     };
     pipeline.start_with_effect(Box::pin(operation), Effect::Uncertain);
@@ -164,29 +166,28 @@ pub(crate) fn read(server: &Arc<ServerContext>, points: &[(Option<Bytes>, Instan
             None => OperationResult::Switched(Tense::Past(server.backup.clone())),
             Some(number) => match find(&server, number).await {
                 Ok(point) => OperationResult::Switched(Tense::Past(Some(point))),
-                Err(error) => OperationResult::Frame(Frame::error(error)),
+                Err(error) => OperationResult::Frame(error),
             },
         }
     })
 }
 
 /// Returns a point of this replica, or the error reply. It waits for one that a peer has written already.
-async fn find(server: &ServerContext, number: Instance) -> Result<Arc<Point>, String> {
+async fn find(server: &ServerContext, number: Instance) -> Result<Arc<Point>, Frame> {
     let points = server.replica.engine().archive().points();
     if let Ok(Some(point)) = with_points(server, move |points| Ok(points.get(number))).await {
         return Ok(point);
     }
     let Some(row) = rows(server).await.into_iter().find(|row| row.point == number.get()) else {
-        return Err(format!("ERR there is no restore point {number}; see SHOW RESTORE POINTS"));
+        return Err(Frame::error(format!("ERR there is no restore point {number}; see SHOW RESTORE POINTS")));
     };
     let deadline = Instant::now() + WRITING_TIMEOUT;
     while points.settled() < number && points.obstacle().is_none() && Instant::now() < deadline {
         tokio::time::sleep(WRITING_POLL).await;
     }
     let replicas = row.replicas;
-    points
-        .get(number)
-        .ok_or(format!("ERR this replica lacks restore point {number}; connect to one of replicas {replicas}"))
+    let lacking = format!("ERR this replica lacks restore point {number}; connect to one of replicas {replicas}");
+    points.get(number).ok_or_else(|| Frame::error(lacking))
 }
 
 /// Answers `RESTOREPOINT CHANGES`, or `KEYS` with its change and part, for the point that a connection reads.

@@ -91,13 +91,16 @@ pub(super) fn samples() -> Vec<Command> {
     all
 }
 
-fn notes(database: Space) -> [PointNote; 3] {
+fn notes(database: Space) -> impl Iterator<Item = PointNote> {
+    use Cause::{Delete, FlushAll, FlushDb, Hourly, Import, MoreDeletions, Named, Undo, Update};
     let (point, revision) = (Instance::new(300).unwrap(), Revision::from_raw(7));
     let deletes = [None, Some(RangeQuery::new(Range::all(), 2))].map(|query| Deletion { database, query }).into();
     let change = Change { cause: Cause::DeleteWhere, user: "user".into(), name: "name".into(), deletes };
     let keys = vec![(database, key(), Some(revision)), (Space::DEFAULT, key(), None)];
     let keys = restore_point::ChangedKeys { change: revision, part: 2, is_last: true, keys };
-    [PointNote::Change(point, change), PointNote::Keys(point, keys), PointNote::Erase]
+    let causes = [FlushAll, FlushDb, MoreDeletions, Delete, Update, Import, Undo, Named, Hourly];
+    let changes = [change].into_iter().chain(causes.map(|cause| Change::new(cause, "")));
+    changes.map(move |change| PointNote::Change(point, change)).chain([PointNote::Keys(point, keys), PointNote::Erase])
 }
 
 fn ownership_steps() -> [Step; 11] {

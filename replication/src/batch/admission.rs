@@ -245,7 +245,7 @@ impl Admission {
         let state = self.current(0);
         let has_space = state.outlook.measured.get(kind) > 0
             && (state.check_own_disk(kind).is_ok() || state.outlook.is_own_disk_small);
-        has_space || state.is_reclaiming(kind, self.granule)
+        has_space || self.is_space_coming(&state, kind, self.granule)
     }
 
     /// Returns whether a write that only carries one value of the maximum length might be refused.
@@ -338,13 +338,20 @@ impl Admission {
         headroom > 0 && disk <= headroom.max(self.granule)
     }
 
+    /// Returns whether a write that lacks `disk` bytes should wait for a compaction, or for restore points to go.
+    #[cold]
+    fn is_space_coming(&self, state: &State, kind: WriteKind, disk: u64) -> bool {
+        state.is_reclaiming(kind, disk)
+            || self.engine.archive().points().are_making_way(state.own.headroom.get(kind) < disk)
+    }
+
     /// Decides on a write that lacks space, and makes all replicas reclaim some.
     #[cold]
     fn deny(&self, state: &mut State, kind: WriteKind, disk: u64, available: u64) -> Denial {
         if disk >= state.refused.0 {
             state.refused = (disk, self.now() + RECLAIM_TIME);
         }
-        if state.is_reclaiming(kind, disk) {
+        if self.is_space_coming(state, kind, disk) {
             return Denial::Wait;
         }
         if let Err(refusal) = state.check_own_disk(kind) {

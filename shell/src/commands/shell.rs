@@ -90,6 +90,7 @@ fn read_backup(arguments: &ShellArguments, folder: &Path) -> Result<ExitCode, Fa
     let mut config = ServerConfig::new(scratch.path().join("data"), PRIVATE);
     config.backup_to_read = Some(backup.folder().into());
     (config.engine.segments, config.engine.log_file_len) = (1, SCRATCH_LOG_LEN);
+    config.engine.max_value_len = (SCRATCH_LOG_LEN / 8) as u32;
     with_server(arguments, folder, config, &format!("the backup {}, read-only, on ", backup.folder().display()))
 }
 

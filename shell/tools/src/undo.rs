@@ -117,6 +117,9 @@ pub fn run(arguments: &UndoArguments) -> Result<ExitCode, UndoError> {
     }
     let shards = Vec::from_iter(past.shards.iter().filter_map(|shard| shard.name.as_deref())).join(", ");
     say(&format!("{}{}{shards}\n", past.describe(), if shards.is_empty() { "" } else { ", on shards " }))?;
+    if scope.omits_changes {
+        say(&format!("other changes share this point; skink undo {} undoes all of them\n", past.row.point))?;
+    }
     Undo { arguments, connector, holders, scope, replaced }.run()
 }
 

@@ -25,7 +25,7 @@ fn shell(address: &str, text: &str) -> String {
 fn points(address: &str) -> Vec<String> {
     let row = |line: &str| {
         let cells = Vec::from_iter(line.split(','));
-        [cells[2], cells[4], cells[5]].join(" ")
+        [cells[2], cells[4], cells[5]].join(" ").replace('"', "")
     };
     shell(address, "SHOW RESTORE POINTS;").lines().skip(1).map(row).collect()
 }

@@ -44,6 +44,9 @@ use upkeep::Upkeep;
 const SHARING_TIME: Duration = Duration::from_secs(10);
 /// They do so only until the data has grown to twice the point's size, plus this many bytes.
 const SHARING_SLACK: u64 = 4 << 10;
+/// How long the space of a removed point may take to return, also at the other replicas. A checkpoint may share its
+/// files.
+const FREEING_TIME: Duration = Duration::from_secs(1);
 /// The most changes that one point lists.
 const MAX_CHANGES: usize = 64;
 
@@ -61,6 +64,8 @@ pub struct Points {
     settled: AtomicU64,
     /// The points, readable without waiting for IO. Empty until the folder has been read.
     kept: Mutex<BTreeMap<Instance, Arc<Point>>>,
+    /// When a point was last removed for lack of space.
+    made_way: Mutex<Option<Duration>>,
     /// The corrupt points that have yet to be reported.
     corrupt: Mutex<Vec<String>>,
     /// The lock that is held while the folder is read or changed. `None` until it has been read.
@@ -102,9 +107,22 @@ impl Points {
         checkpoints: Arc<Checkpoints>,
     ) -> Points {
         let (folder, first_checkpoint) = (data.directory.archive().join("points"), checkpoints.last_checkpoint());
-        let (is_on, kept, corrupt, upkeep) = Default::default();
+        let (is_on, kept, made_way, corrupt, upkeep) = Default::default();
         let settled = AtomicU64::new(first_checkpoint.get());
-        Points { data, store, space, checkpoints, folder, is_on, first_checkpoint, settled, kept, corrupt, upkeep }
+        Points {
+            data,
+            store,
+            space,
+            checkpoints,
+            folder,
+            is_on,
+            first_checkpoint,
+            settled,
+            kept,
+            made_way,
+            corrupt,
+            upkeep,
+        }
     }
 
     /// Turns points on. Until then none is taken, and the existing ones are neither read nor removed.
@@ -137,6 +155,14 @@ impl Points {
 
     fn lacks_space(&self) -> bool {
         self.space.is_too_full_for_archive() || self.space.is_short()
+    }
+
+    /// Returns whether a write that lacks space should wait instead of being refused, because points are about to free
+    /// some, or have just begun to. `is_short` tells that the write does not fit on this disk.
+    pub fn are_making_way(&self, is_short: bool) -> bool {
+        let has_points = !self.kept.lock().is_empty();
+        has_points && (is_short || self.lacks_space())
+            || self.made_way.lock().is_some_and(|at| self.data.now() < at + FREEING_TIME)
     }
 
     /// Returns an instance up to which this replica has taken all the points that it ever will, apart from hourly ones.

@@ -48,6 +48,8 @@ pub struct Scope {
     pub filter: KeyFilter,
     /// Whether no change says which keys it covers, so that all missing keys that the user wants count as deleted.
     pub is_by_pattern: bool,
+    /// Whether other changes share the point.
+    pub omits_changes: bool,
 }
 
 impl Scope {
@@ -55,12 +57,14 @@ impl Scope {
     /// names.
     pub fn read(past: &Past, shards: &[Connector], is_last: bool, patterns: &[String]) -> Result<Scope, UndoError> {
         let filter = KeyFilter::new(patterns, &[]);
-        let mut scope = Scope { databases: BTreeMap::new(), queues: Vec::new(), filter, is_by_pattern: false };
+        let (databases, queues, is_by_pattern, omits_changes) = Default::default();
+        let mut scope = Scope { databases, queues, filter, is_by_pattern, omits_changes };
         for shard in shards {
             let mut client = shard.connect(Timeouts::default())?;
             let all: BTreeMap<Revision, Change> = decode(&mut client, &["CHANGES"])?;
             let mut changes = Vec::from_iter(all.into_iter().filter(|(_, change)| change.cause.is_mass_change()));
             if is_last {
+                scope.omits_changes |= changes.len() > 1;
                 changes =
                     Vec::from_iter(changes.into_iter().rfind(|(_, change)| change.cause.name() == past.row.cause));
             }

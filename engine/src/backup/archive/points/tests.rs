@@ -161,7 +161,9 @@ fn hourly_points_take_a_tenth_of_the_disk_and_go_first() {
     // The newest one shares its files with the live state.
     assert!((3..=6).contains(&replica.listed().len()) && replica.listed()[0] == flushed, "{:?}", replica.listed());
     let mut size = 40 << 20;
-    while replica.listed().len() > 1 {
+    // Removing the newest two frees nothing, because the checkpoints have their files.
+    assert!(replica.listed().len() > 3);
+    while replica.listed().len() > 3 {
         size -= 256 << 10;
         replica.disk.set_size(size);
         replica.maintain();

@@ -191,6 +191,7 @@ impl Points {
             points.iter().map(Arc::as_ref).partition(|it| it.is_hourly());
         if lacks_space {
             let point = hourly.first().copied().or_else(|| self.by_worth(points, &others).pop());
+            *self.made_way.lock() = Some(self.data.now());
             return Ok(point.map(|point| (point, "the disk is low on space")));
         }
         let root = self.data.directory.root();

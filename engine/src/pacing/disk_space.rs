@@ -419,10 +419,12 @@ impl DiskSpace {
     /// Returns whether the archive must shrink. It starts earlier than the holds, since it is removed in steps while
     /// clients keep writing.
     pub(crate) fn is_too_full_for_archive(&self) -> bool {
+        self.free_bytes().is_ok_and(|free| free < self.min_free_for_archive())
+    }
+
+    pub(crate) fn min_free_for_archive(&self) -> u64 {
         let margin = self.data.format.log_file_len + 2 * self.disk_space_reserve();
-        self.free_bytes().is_ok_and(|free| {
-            free < (self.min_free_for_writes() + margin).max(self.space_wanted.load(Ordering::Relaxed))
-        })
+        (self.min_free_for_writes() + margin).max(self.space_wanted.load(Ordering::Relaxed))
     }
 
     /// Checks that a donor's checkpoint of `bytes` bytes fits. If it does not, maintenance tries to reclaim the space.

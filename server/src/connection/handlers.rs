@@ -122,6 +122,7 @@ impl Connection {
             PointRequest::Record(point, keys) => points::record(server, &self.auth, point, keys, pipeline),
             PointRequest::Changes => pipeline.start(points::notes(server, tense, None)),
             PointRequest::Keys(change, part) => pipeline.start(points::notes(server, tense, Some((change, part)))),
+            PointRequest::Room => pipeline.start(points::room(server, tense)),
             PointRequest::Queues => self.router().list_queues(queues::groups),
         }
     }

@@ -29,6 +29,9 @@ pub(crate) async fn rows(server: &ServerContext) -> Vec<PointRow> {
             holders.insert(holder);
         }
     }
+    if let Some(lost) = engine.archive().points().lost().filter(|lost| lost.instance >= erased) {
+        points.entry(lost.instance).or_insert((lost, BTreeSet::new()));
+    }
     let mut rows = Vec::new();
     for (Listed { instance, time_ms, keys, changes }, holders) in points.into_values().rev() {
         let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string();

@@ -77,8 +77,9 @@ impl MassChanges {
     pub(crate) fn is_prepared(&self, change: &Change) -> bool {
         let Some(replica) = self.replica.upgrade() else { return true };
         let engine = replica.engine();
-        // Any other replica may yet have to execute the writes that the deletion would take.
-        replica.is_current() && engine.store().key_count() == 0
+        // Flushing an empty database needs no point. A `DELETE WHERE` does, so that it has one on every shard. A
+        // replica that is not current may yet have to execute the writes that the deletion would take.
+        change.cause < Cause::DeleteWhere && replica.is_current() && engine.store().key_count() == 0
             || self.paused_until.lock().is_some_and(|until| Instant::now() < until)
             || engine.archive().points().prepare(change, Revision::ZERO) == Preparation::Done
     }

@@ -12,6 +12,7 @@
 mod compare;
 mod cursor;
 mod plan;
+mod room;
 mod scope;
 
 use crate::arguments::UndoArguments;
@@ -27,6 +28,7 @@ use crate::terminal::report;
 use crate::terminal::sanitize::sanitize;
 use compare::{Difference, Visit};
 use plan::{Plan, name_of};
+use room::Room;
 use scope::Scope;
 use skink_commands::command::restore_point::Cause;
 use skink_commands::key::Space;
@@ -52,7 +54,7 @@ pub enum UndoError {
     #[error(transparent)]
     Point(#[from] PointError),
     /// The point or the present cannot be read.
-    #[error("cannot compare the keys; it is safe to run skink undo again")]
+    #[error("the undo did not finish, because the keys cannot be compared")]
     Read(#[from] ExportError),
     /// A write failed.
     #[error("the undo did not finish; run it again")]
@@ -80,10 +82,25 @@ pub enum UndoError {
     Busy(String),
     /// These queues are not as the point has them.
     #[error(
-        "the job queue {0} was not restored, because it has been used since; to replace it, stop its clients, and run \
+        "the job queue {0} was left as it is, because it has been used since; to replace it, stop its clients, and run \
          skink undo again with --replace-queue NAME"
     )]
     Queues(String),
+    /// A client has written to these queues while they were being restored.
+    #[error(
+        "a client wrote to the job queue {0} during the undo, so it now mixes old and new jobs; stop its clients at \
+         once, and run skink undo again with --replace-queue NAME"
+    )]
+    Mixed(String),
+    /// More writes would make a server remove the point.
+    #[error(
+        "the undo stopped, because the disk is too small for both the restore point and the restored keys; add disk \
+         space and run it again, or save the point to another disk with skink export --at, and import that file"
+    )]
+    NoRoom,
+    /// Some keys were not restored, for these reasons.
+    #[error("the undo is incomplete: {}", .0.join("; "))]
+    Incomplete(Vec<String>),
     /// The output cannot be written.
     #[error("cannot write the results")]
     Output(#[from] io::Error),
@@ -118,7 +135,8 @@ pub fn run(arguments: &UndoArguments) -> Result<ExitCode, UndoError> {
     let shards = Vec::from_iter(past.shards.iter().filter_map(|shard| shard.name.as_deref())).join(", ");
     say(&format!("{}{}{shards}\n", past.describe(), if shards.is_empty() { "" } else { ", on shards " }))?;
     if scope.omits_changes {
-        say(&format!("other changes share this point; skink undo {} undoes all of them\n", past.row.point))?;
+        let point = past.row.point;
+        say(&format!("other changes share this point, which precedes them all; skink undo {point} undoes each\n"))?;
     }
     Undo { arguments, connector, holders, scope, replaced }.run()
 }
@@ -146,18 +164,24 @@ impl Undo<'_> {
         {
             return Err(UndoError::NotConfirmed);
         }
-        let mut left_out = BTreeSet::from_iter(plan.used_queues().filter(|queue| !self.replaced.contains(queue)));
+        let left_out = BTreeSet::from_iter(plan.used_queues().filter(|queue| !self.replaced.contains(queue)));
         if total > 0 {
             let plan = self.check_quiet(plan)?;
-            left_out.extend(self.apply(&plan, total)?);
+            let disturbed = self.apply(&plan, total)?;
+            if !disturbed.is_empty() {
+                return Err(UndoError::Mixed(self.names(disturbed)));
+            }
         } else {
             // The preview names only a few.
             if plan.later.count > 0 {
                 self.compare(&mut |it, _| if it.queue.is_none() { list_kept(it.database, &it.key) } else { Ok(()) })?;
             }
-            say("there is nothing to restore\n")?;
+            say("there is nothing to restore; SHOW RESTORE POINTS in skink shell lists any earlier points\n")?;
         }
-        if left_out.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(UndoError::Queues(self.names(left_out))) }
+        if !left_out.is_empty() {
+            return Err(UndoError::Queues(self.names(left_out)));
+        }
+        if self.scope.gaps.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(UndoError::Incomplete(self.scope.gaps)) }
     }
 
     fn is_restored(&self, plan: &Plan, queue: usize) -> bool {
@@ -212,6 +236,7 @@ impl Undo<'_> {
             points.extend(Recorder::begin(&shard, Cause::Undo, None)?.map(|recorder| recorder.point().to_string()));
         }
         let (bar, mut disturbed) = (progress::bar("restoring", Unit::Keys, Some(total)), BTreeSet::new());
+        let mut room = Room::new(&self.holders);
         self.compare(&mut |Difference { database, key, past, revision, is_later, queue, .. }, cursor| {
             match queue {
                 Some(queue) if !self.is_restored(plan, queue) || disturbed.contains(&queue) => return Ok(()),
@@ -228,10 +253,11 @@ impl Undo<'_> {
             let (expires_at_ms, mut failure) = (past.row.expires_at_ms, None);
             let read = cursor.read(&past, &mut |value| {
                 let record = Record { database: Some(database), key: key.clone(), value, expires_at_ms };
-                failure = rewriter.write(record, revision).err();
+                let taken = room.take(&record, &mut rewriter);
+                failure = taken.and_then(|()| Ok(rewriter.write(record, revision)?)).err();
                 failure.as_ref().map_or(Ok(()), |_| Err(ExportError::Unexpected))
             });
-            failure.map_or_else(|| Ok(read?), |failure| Err(failure.into()))
+            failure.map_or_else(|| Ok(read?), Err)
         })?;
         let (written, declined) = rewriter.finish()?;
         drop(bar);

@@ -183,7 +183,7 @@ fn job_queue_returns_whole_or_not_at_all() {
     wire.exchange("FLUSHALL", "+OK");
     send_all(&mut wire, add("mail", 1, "new").into_iter().chain(["SET bull:mail:marker 1".into()]));
     let report = tool(address, 1, &["undo", "-y", "--overwrite"]);
-    assert!(report.contains("the job queue 'mail' was not restored"), "{report}");
+    assert!(report.contains("the job queue 'mail' was left as it is"), "{report}");
     wire.exchange("LLEN bull:idle:wait; HGET bull:mail:1 data; EXISTS bull:mail:2", ":3; new; :0");
     assert!(tool(address, 1, &["undo", "-y", "--replace-queue", "male"]).contains("no job queue named male"));
     tool(address, 0, &["undo", "-y", "--replace-queue", "mail"]);
@@ -238,6 +238,66 @@ fn points_make_way_for_writes() {
         wire.exchange("FLUSHALL", "+OK");
     }
     assert!(server.log().contains("removing a restore point: the disk is low on space"), "{}", server.log());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn undo_stops_before_it_displaces_its_point() {
+    let _watchdog = Watchdog::minutes(5, "undo_stops_before_it_displaces_its_point");
+    let disk = SmallDisk::mount(128);
+    let options = ["--segments", "16", "--log-file-mb", "4", "--max-value-mb", "1", "--checkpoint-log-mb", "8"];
+    let server = Server::on(&disk.path("data"), &options);
+    let (address, mut wire) = (server.address(), server.wire());
+    for key in 0..550 {
+        let value = Vec::from_iter((0..12_500).flat_map(|_| rand::random::<u64>().to_le_bytes()));
+        assert_eq!(wire.insist(&[b"SET", key.to_string().as_bytes(), &value]), b"+OK\r\n", "{key}");
+    }
+    wire.exchange("FLUSHALL", "+OK");
+    assert!(tool(address, 1, &["undo", "-y"]).contains("the disk is too small"));
+    assert!(shell(address, ".at last\nDBSIZE").contains("550"));
+}
+
+#[test]
+fn undo_does_not_pass_over_a_corrupt_point() {
+    let _watchdog = Watchdog::minutes(5, "undo_does_not_pass_over_a_corrupt_point");
+    let server = Server::start(SMALL);
+    let (address, mut wire) = (server.address(), server.wire());
+    wire.exchange("SET old 1; FLUSHALL", "+OK; +OK");
+    send_all(&mut wire, (0..100).map(|n| format!("SET new:{n} {}", "v".repeat(100))));
+    shell(address, "DELETE FROM 'new:%' WHERE true;");
+    let points = fs::read_dir(server.data().join("archive/points")).unwrap().map(|it| it.unwrap().path());
+    // This saves the notes.
+    tool(address, 1, &["undo"]);
+    let notes = fs::read_dir(points.max().unwrap()).unwrap().map(|it| it.unwrap().path());
+    notes.filter(|it| it.extension().is_some_and(|it| it == "keys")).for_each(|it| fs::write(it, "junk").unwrap());
+    tool(address, 1, &["undo", "-y"]);
+    wait_until("the removal", || tool(address, 1, &["undo", "-y"]).contains("was removed because"), String::new);
+    wire.exchange("DBSIZE", ":0");
+}
+
+#[test]
+fn keys_return_after_a_wrong_expiry() {
+    let _watchdog = Watchdog::minutes(5, "keys_return_after_a_wrong_expiry");
+    let server = Server::start(SMALL);
+    let (address, mut wire) = (server.address(), server.wire());
+    wire.exchange("MSET a1 1 a2 2", "+OK");
+    shell(address, "UPDATE 'a%' EXPIRE 10ms WHERE true;");
+    wait_until("the expiry", || shell(address, "EXISTS a1 a2").trim() == "0", String::new);
+    tool(address, 0, &["undo", "-y"]);
+    wire.exchange("GET a1; TTL a2", "1; :-1");
+}
+
+#[test]
+fn undo_fails_if_a_shard_has_no_points() {
+    let _watchdog = Watchdog::minutes(5, "undo_fails_if_a_shard_has_no_points");
+    let mut shards = Shards::of_servers(SMALL);
+    shards.high.stop();
+    shards.high.add_options(&["--restore-points", "off"]);
+    shards.high.restart();
+    let low = shards.low.address();
+    shell(low, &String::from_iter((0..20).map(|n| format!("SET user:{n} {n}\n"))));
+    shell(low, "DELETE WHERE KEY LIKE 'user:%';");
+    assert!(tool(low, 1, &["undo", "-y"]).contains("has no such restore point: restore points are off"));
 }
 
 #[test]

@@ -64,6 +64,8 @@ pub struct Points {
     settled: AtomicU64,
     /// The points, readable without waiting for IO. Empty until the folder has been read.
     kept: Mutex<BTreeMap<Instance, Arc<Point>>>,
+    /// The newest point of a mass change that was removed early.
+    lost: Mutex<Option<Listed>>,
     /// When a point was last removed for lack of space.
     made_way: Mutex<Option<Duration>>,
     /// The corrupt points that have yet to be reported.
@@ -83,6 +85,12 @@ pub struct Listed {
     pub keys: u64,
     /// Why it is kept, by the revision of each note.
     pub changes: BTreeMap<Revision, Change>,
+}
+
+impl Listed {
+    fn has_mass_change(&self) -> bool {
+        self.changes.values().any(|change| change.cause.is_mass_change())
+    }
 }
 
 /// What must happen before a mass change.
@@ -107,7 +115,7 @@ impl Points {
         checkpoints: Arc<Checkpoints>,
     ) -> Points {
         let (folder, first_checkpoint) = (data.directory.archive().join("points"), checkpoints.last_checkpoint());
-        let (is_on, kept, made_way, corrupt, upkeep) = Default::default();
+        let (is_on, kept, lost, made_way, corrupt, upkeep) = Default::default();
         let settled = AtomicU64::new(first_checkpoint.get());
         Points {
             data,
@@ -119,6 +127,7 @@ impl Points {
             first_checkpoint,
             settled,
             kept,
+            lost,
             made_way,
             corrupt,
             upkeep,
@@ -178,6 +187,16 @@ impl Points {
     /// Describes the points, oldest first. Performs no IO.
     pub fn list(&self) -> Vec<Listed> {
         self.live().iter().map(|point| self.describe(point)).collect()
+    }
+
+    /// Describes the point of the last mass change if it was removed early, so that an undo does not take an older
+    /// change for the last one. A restart forgets it.
+    pub fn lost(&self) -> Option<Listed> {
+        let (now_ms, kept) = (self.data.environment.clock.now_ms(), self.list());
+        self.lost.lock().clone().filter(|lost| {
+            now_ms < lost.time_ms + millis(Points::PERIOD)
+                && !kept.iter().any(|point| point.instance > lost.instance && point.has_mass_change())
+        })
     }
 
     /// Returns the points that are not about to be erased, oldest first.

@@ -84,7 +84,7 @@ pub struct RestorableRow {
 }
 
 /// A row of `SHOW RESTORE POINTS`. A point has one for each change that shares it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PointRow {
     /// The point's number, which is the last instance that it includes.
     pub point: u64,
@@ -98,7 +98,7 @@ pub struct PointRow {
     pub user: Option<String>,
     /// The number of its keys, if that may be shown.
     pub keys: Option<u64>,
-    /// The replicas that have it, separated by commas.
+    /// The replicas that have it, separated by commas. There are none if it was removed early.
     pub replicas: String,
 }
 

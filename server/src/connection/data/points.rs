@@ -13,7 +13,7 @@ use crate::proxy::barrier::{read_settings, unless_stalled};
 use crate::proxy::errors::write_error_text;
 use crate::proxy::mass_changes::{NoPoint, Prepared, written};
 use crate::resp::Frame;
-use crate::statement::show::to_table;
+use crate::statement::show::{PointRow, to_table};
 use crate::util::blocking::run_blocking;
 use bytes::Bytes;
 use skink_engine::backup::archive::{Point, Points};
@@ -178,7 +178,8 @@ async fn find(server: &ServerContext, number: Instance) -> Result<Arc<Point>, Fr
     if let Ok(Some(point)) = with_points(server, move |points| Ok(points.get(number))).await {
         return Ok(point);
     }
-    let Some(row) = rows(server).await.into_iter().find(|row| row.point == number.get()) else {
+    let is_kept = |row: &PointRow| row.point == number.get() && !row.replicas.is_empty();
+    let Some(row) = rows(server).await.into_iter().find(is_kept) else {
         return Err(Frame::error(format!("ERR there is no restore point {number}; see SHOW RESTORE POINTS")));
     };
     let deadline = Instant::now() + WRITING_TIMEOUT;
@@ -188,6 +189,19 @@ async fn find(server: &ServerContext, number: Instance) -> Result<Arc<Point>, Fr
     let replicas = row.replicas;
     let lacking = format!("ERR this replica lacks restore point {number}; connect to one of replicas {replicas}");
     points.get(number).ok_or_else(|| Frame::error(lacking))
+}
+
+/// Answers `RESTOREPOINT ROOM`.
+pub(crate) fn room(server: &Arc<ServerContext>, tense: &Tense) -> Operation {
+    let (server, point) = (Arc::clone(server), tense.point());
+    Box::pin(async move {
+        let measure = move |points: &Points| match point {
+            Some(point) => points.room_beside(&point).map(|bytes| Frame::Integer(bytes as i64)),
+            None => points.obstacle().map_or(Ok(Frame::Null), |obstacle| Err(Fault::refused(obstacle))),
+        };
+        let room = with_points(&server, measure).await;
+        OperationResult::Frame(room.unwrap_or_else(|fault| Frame::error(format!("ERR {fault}"))))
+    })
 }
 
 /// Answers `RESTOREPOINT CHANGES`, or `KEYS` with its change and part, for the point that a connection reads.

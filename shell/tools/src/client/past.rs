@@ -11,8 +11,8 @@ pub struct Past {
     pub row: PointRow,
     /// The shards that have such a point.
     pub shards: Vec<Holder>,
-    /// The names of the other shards.
-    pub others: Vec<String>,
+    /// The names and the servers of the other shards.
+    pub others: Vec<(String, Connector)>,
 }
 
 /// A shard's part of a [`Past`].
@@ -50,7 +50,7 @@ impl Past {
 
     /// Returns a warning if some shards show their present instead.
     pub fn warning(&self) -> Option<String> {
-        let names = self.others.join(", ");
+        let names = Vec::from_iter(self.others.iter().map(|(name, _)| name.as_str())).join(", ");
         (!names.is_empty()).then(|| format!("these shards have no such point, and show their present keys: {names}"))
     }
 }

@@ -36,6 +36,13 @@ pub enum PointError {
     /// No point has this number or name.
     #[error("there is no restore point {0}; SHOW RESTORE POINTS in skink shell lists those of the last 24 hours")]
     Unknown(String),
+    /// The point of this row is gone.
+    #[error(
+        "restore point {}, from before the {} at {}, was removed because it was corrupt or the disk was low on space; \
+         SHOW RESTORE POINTS in skink shell lists any others",
+        .0.point, .0.cause, .0.time
+    )]
+    Lost(Box<PointRow>),
     /// No point is that of a mass change.
     #[error("no restore point precedes a mass change; SHOW RESTORE POINTS in skink shell lists any others")]
     NoChange,
@@ -56,21 +63,31 @@ impl Past {
         let candidates = shards.iter().filter_map(|(_, _, rows)| rows.iter().find(is_wanted));
         let missing = || if is_last { PointError::NoChange } else { PointError::Unknown(wanted.into()) };
         let row = candidates.max_by_key(|row| time_of(row)).ok_or_else(missing)?.clone();
-        let distance =
-            |other: &PointRow| time_of(other).duration_since(time_of(&row)).unwrap_or_else(|it| it.duration());
         let limit = if row.cause == Cause::Hourly.name() { SAME_HOUR } else { SAME_TIME };
-        let is_same = |other: &&PointRow| {
-            (&other.cause, &other.name, &other.user) == (&row.cause, &row.name, &row.user) && distance(other) < limit
-        };
+        let is_alike = |it: &&PointRow| (&it.cause, &it.name, &it.user) == (&row.cause, &row.name, &row.user);
+        let own = shards.iter().map(|(_, _, rows)| rows).find(|rows| rows.contains(&row)).cloned().unwrap_or_default();
+        let changes =
+            |rows: &[PointRow], of: &PointRow| rows.iter().filter(is_alike).filter(|it| it.point == of.point).count();
         let (mut holders, mut others) = (Vec::new(), Vec::new());
         for (name, connector, rows) in shards {
-            match rows.iter().filter(is_same).min_by_key(|other| (distance(other), other.point != row.point)) {
+            // A point belongs to another change if the chosen shard has a nearer one, which lists as many changes.
+            let is_same = |other: &&PointRow| {
+                let mut nearer = own.iter().filter(is_alike).filter(|it| distance(it, other) < distance(&row, other));
+                distance(&row, other) < limit && !nearer.any(|it| changes(&own, it) >= changes(&rows, other))
+            };
+            let same = rows.iter().filter(is_alike).filter(is_same);
+            match same.min_by_key(|other| (distance(&row, other), other.point != row.point)) {
+                Some(lost) if lost.replicas.is_empty() => return Err(PointError::Lost(Box::new(lost.clone()))),
                 Some(own) => holders.push(Holder { name, connector, point: own.point.to_string() }),
-                None => others.extend(name),
+                None => others.extend(name.map(|name| (name, connector))),
             }
         }
         Ok(Past { row, shards: holders, others })
     }
+}
+
+fn distance(a: &PointRow, b: &PointRow) -> Duration {
+    time_of(a).duration_since(time_of(b)).unwrap_or_else(|it| it.duration())
 }
 
 fn time_of(row: &PointRow) -> SystemTime {

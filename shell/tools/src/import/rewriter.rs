@@ -64,7 +64,8 @@ impl Rewriter {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), TargetError> {
+    /// Sends the writes so far.
+    pub fn flush(&mut self) -> Result<(), TargetError> {
         let mut records = self.targets.partition(std::mem::take(&mut self.records), |(_, record)| &record.key);
         let mut deletions = self.targets.partition(std::mem::take(&mut self.deletions), |(key, _)| key);
         for (shard, target) in self.targets.all().iter_mut().enumerate() {

@@ -57,7 +57,8 @@ pub fn walk(
                 let is_later = match coverage {
                     Coverage::Untouched => true,
                     Coverage::Deleted => revision.is_some(),
-                    Coverage::Recorded(recorded) => revision != recorded,
+                    Coverage::Recorded(recorded) if revision.is_none() => !recorded.may_be_missing,
+                    Coverage::Recorded(recorded) => revision != recorded.revision,
                 };
                 if !is_same {
                     visit(Difference { database, key, past: old, revision, is_later, is_wanted, queue }, &mut past)?;

@@ -95,7 +95,7 @@ impl Plan {
     /// Returns the lines of the preview.
     pub fn describe(&self, scope: &Scope, overwrites: bool, is_restored: impl Fn(usize) -> bool) -> String {
         let mut out = String::new();
-        self.missing.describe("restore", "that are missing", &mut out);
+        self.missing.describe("restore", "now missing", &mut out);
         self.changed.describe("revert", "that it changed", &mut out);
         self.created.describe("delete", "that it created", &mut out);
         self.later.describe(if overwrites { "overwrite" } else { "keep" }, "written since", &mut out);

@@ -3,7 +3,7 @@
 use super::UndoError;
 use super::plan::name_of;
 use crate::client::points::Past;
-use crate::client::{Client, Connector, Reply, Timeouts};
+use crate::client::{Client, Connector, Reply, Timeouts, without_code};
 use crate::import::filter::KeyFilter;
 use crate::terminal::report;
 use serde::de::DeserializeOwned;
@@ -20,8 +20,14 @@ pub enum Coverage {
     Untouched,
     /// They have deleted it, if it existed.
     Deleted,
-    /// They have left it with this revision, or missing.
-    Recorded(Option<u64>),
+    Recorded(Recorded),
+}
+
+/// The states in which the changes may have left a key. One that has got an expiry may have both.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Recorded {
+    pub revision: Option<u64>,
+    pub may_be_missing: bool,
 }
 
 /// A job queue of the restore point.
@@ -34,7 +40,7 @@ pub struct Queue {
 #[derive(Default)]
 struct Database {
     deleted: Vec<(Range, Option<Matcher>)>,
-    recorded: BTreeMap<Vec<u8>, Option<u64>>,
+    recorded: BTreeMap<Vec<u8>, Recorded>,
     /// The index of the queue that has each of these keys, and of the one that has all keys with each of these
     /// prefixes.
     queue_keys: BTreeMap<Vec<u8>, usize>,
@@ -50,6 +56,8 @@ pub struct Scope {
     pub is_by_pattern: bool,
     /// Whether other changes share the point.
     pub omits_changes: bool,
+    /// Why some keys cannot be restored.
+    pub gaps: Vec<String>,
 }
 
 impl Scope {
@@ -57,8 +65,8 @@ impl Scope {
     /// names.
     pub fn read(past: &Past, shards: &[Connector], is_last: bool, patterns: &[String]) -> Result<Scope, UndoError> {
         let filter = KeyFilter::new(patterns, &[]);
-        let (databases, queues, is_by_pattern, omits_changes) = Default::default();
-        let mut scope = Scope { databases, queues, filter, is_by_pattern, omits_changes };
+        let (databases, queues, is_by_pattern, omits_changes, gaps) = Default::default();
+        let mut scope = Scope { databases, queues, filter, is_by_pattern, omits_changes, gaps };
         for shard in shards {
             let mut client = shard.connect(Timeouts::default())?;
             let all: BTreeMap<Revision, Change> = decode(&mut client, &["CHANGES"])?;
@@ -73,6 +81,14 @@ impl Scope {
                 scope.add_change(&mut client, id, change)?;
             }
             scope.add_queues(&mut client)?;
+        }
+        for (name, shard) in &past.others {
+            match request(&mut shard.connect(Timeouts::default())?, &["ROOM"]) {
+                Err(UndoError::Refused(why)) => {
+                    scope.gaps.push(format!("shard {name} has no such restore point: {}", without_code(&why)))
+                }
+                reply => reply.map(|_| report::note(&format!("shard {name} has no such point, and stays as it is")))?,
+            }
         }
         if scope.is_by_pattern && patterns.is_empty() {
             return Err(UndoError::NeedsPattern(past.describe()));
@@ -99,10 +115,10 @@ impl Scope {
         for number in 0_u32.. {
             let request = ["KEYS", &id.get().to_string(), &number.to_string()];
             let Some(ChangedKeys { part, is_last, keys, .. }) = decode(client, &request)? else {
-                let name = change.cause.name();
-                report::warn(&format!(
-                    "the {name} has not ended, or was killed, so its last keys are unknown and are not restored; \
-                     skink export --at shows their old values"
+                self.gaps.push(format!(
+                    "the {} has not ended, or was killed, so its last keys are unknown; skink export --at has their \
+                     old values",
+                    change.cause.name()
                 ));
                 break;
             };
@@ -110,7 +126,9 @@ impl Scope {
                 return Err(UndoError::Gap(client.address().into()));
             }
             for (database, key, revision) in keys {
-                self.databases.entry(database).or_default().recorded.insert(key.into(), revision.map(Revision::get));
+                let recorded = self.databases.entry(database).or_default().recorded.entry(key.into()).or_default();
+                recorded.revision = revision.map(Revision::get).or(recorded.revision);
+                recorded.may_be_missing |= revision.is_none();
             }
             if is_last {
                 break;
@@ -178,7 +196,7 @@ impl Scope {
             range.contains(key) && pattern.iter().all(|it| it.matches(key))
         };
         match own.recorded.get(key) {
-            Some(revision) => Coverage::Recorded(*revision),
+            Some(recorded) => Coverage::Recorded(*recorded),
             None if own.deleted.iter().any(is_in) => Coverage::Deleted,
             None => Coverage::Untouched,
         }
@@ -206,7 +224,8 @@ fn first_key(range: &Range) -> Vec<u8> {
     }
 }
 
-fn request(client: &mut Client, arguments: &[&str]) -> Result<Reply, UndoError> {
+/// Sends a subcommand of `RESTOREPOINT`.
+pub fn request(client: &mut Client, arguments: &[&str]) -> Result<Reply, UndoError> {
     match client.request(&Vec::from_iter(["RESTOREPOINT"].iter().chain(arguments).map(|it| it.as_bytes())))? {
         Reply::Error(text) => Err(UndoError::Refused(text)),
         reply => Ok(reply),

@@ -201,8 +201,9 @@ impl Points {
         if self.own_bytes(&hourly, &mut counted) > disk_bytes / HOURLY_PART {
             return Ok(hourly.first().map(|point| (*point, "the hourly points took a tenth of the disk")));
         }
-        // The one that is worth most is never displaced, nor is a named one for its size.
-        let ranked = self.by_worth(points, &others[..others.len().saturating_sub(SPARED)]);
+        // The one that is worth most is never displaced, nor one that is being read, nor a named one for its size.
+        let mut ranked = self.by_worth(points, &others[..others.len().saturating_sub(SPARED)]);
+        ranked.retain(|point| point.last_used().is_none());
         if let [_, .., last] = ranked[..]
             && is_crowded
             && (others.len() > MAX_OTHERS || last.worth(0) < u64::MAX)
@@ -211,6 +212,20 @@ impl Points {
         }
         (upkeep.reviewed, upkeep.next_review) = (checkpoint, self.data.now() + REVIEW_INTERVAL);
         Ok(None)
+    }
+
+    /// Returns about how many bytes may be written before `point` has to make way. It visits the files of all points.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be measured.
+    pub fn room_beside(&self, point: &Point) -> Result<u64, Fault> {
+        let (points, mut counted) = (self.live(), BTreeSet::new());
+        let goes_first = |it: &&Point| it.is_hourly() && (!point.is_hourly() || it.instance() < point.instance());
+        let (first, others): (Vec<&Point>, Vec<&Point>) = points.iter().map(Arc::as_ref).partition(goes_first);
+        self.own_bytes(&others, &mut counted);
+        // The level rises by a WAL file whenever the spare one is taken into use.
+        let level = self.space.min_free_for_archive() + self.data.format.log_file_len;
+        Ok((self.space.free_bytes()? + self.own_bytes(&first, &mut counted)).saturating_sub(level))
     }
 
     /// Sorts some of `all` points by falling worth. Of equal ones, the oldest is first, unless they are named.
@@ -242,6 +257,10 @@ impl Points {
 
     fn remove(&self, point: &Point, why: &'static str) -> Result<(), Fault> {
         tracing::info!(point = point.instance().get(), "removing a restore point: {why}");
+        let listed = self.describe(point);
+        if listed.has_mass_change() && self.lost.lock().as_ref().is_none_or(|lost| lost.instance < listed.instance) {
+            *self.lost.lock() = Some(listed);
+        }
         self.kept.lock().remove(&point.instance());
         point.end(why);
         retire(self.data.disk(), &point.folder)?;

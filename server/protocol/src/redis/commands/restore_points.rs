@@ -40,6 +40,9 @@ pub enum PointRequest {
     Keys(Revision, u32),
     /// `QUEUES`: answer with the keys of each job queue.
     Queues,
+    /// `ROOM`: answer with the bytes that may be written before the connection's point has to make way. Without a
+    /// point, fail if this replica takes none.
+    Room,
 }
 
 impl From<PointRequest> for ConnectionRequest {
@@ -91,6 +94,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     }),
     row("restorepoint|queues", 2, EXPORT)
         .runs(AFTER_ALL, "Returns which keys belong to each job queue.", |_| Ok(PointRequest::Queues.into())),
+    row("restorepoint|room", 2, EXPORT).runs(
+        AFTER_ALL,
+        "Returns the disk space that is left beside that point.",
+        |_| Ok(PointRequest::Room.into()),
+    ),
     row("restorepoint|help", 2, Flags::LOADING).help(),
 ];
 

@@ -25,6 +25,7 @@ use crate::repl::connection::{Connection, Resend};
 use crate::repl::interrupt::cancellable;
 use crate::repl::render::{Cell, Grid, View};
 use crate::terminal::progress::{self, Unit};
+use skink_commands::command::Expiry;
 use skink_commands::command::restore_point::Cause;
 use skink_commands::key::Space;
 use skink_commands::key::slot::{Slot, SlotSet};
@@ -213,7 +214,8 @@ impl Targets {
             shards.push(Shard { slots: slots.clone(), client: named.connect(Timeouts::default()).ok(), recorder });
         }
         let (database, deletes) = (connector.database(), cause == Cause::Delete);
-        let mut sender = Sender { connection, shards, database, deletes, report: Report::default() };
+        let sets_expiry = matches!(change, Change::Update(it) if it.expiry.is_some_and(|it| it != Expiry::Never));
+        let mut sender = Sender { connection, shards, database, deletes, sets_expiry, report: Report::default() };
         let (bar, mut input) = (progress::bar("changing", Unit::Keys, Some(self.count)), BufReader::new(self.file));
         let mut left = self.count;
         // Returns whether keys are left. The pause of zero only checks for a cancellation.
@@ -299,6 +301,8 @@ struct Sender<'a> {
     shards: Vec<Shard>,
     database: Space,
     deletes: bool,
+    /// Whether the keys get an expiry, so that the change also explains their absence.
+    sets_expiry: bool,
     report: Report,
 }
 
@@ -325,7 +329,12 @@ impl Sender<'_> {
             for ((key, text), reply) in own.into_iter().zip(replies) {
                 let revision = self.settle(key, &request(text, asks_revision), reply, &mut stop);
                 if let (Some(revision), Some(recorder)) = (revision, &mut self.shards[shard].recorder) {
-                    recorder.add(self.database, key, if self.deletes { 0 } else { revision });
+                    if !self.deletes {
+                        recorder.add(self.database, key, revision);
+                    }
+                    if self.deletes || self.sets_expiry {
+                        recorder.add(self.database, key, 0);
+                    }
                 }
             }
             self.shards[shard].recorder.iter_mut().for_each(Recorder::flush);

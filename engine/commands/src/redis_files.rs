@@ -9,8 +9,8 @@ pub const IMPORT_ADVICE: &str = "Skink does not run on RDB or AOF files: start a
     RESP commands with `redis-cli --pipe`";
 
 /// For a user who asks for such a file.
-pub const EXPORT_ADVICE: &str = "Skink writes no RDB or AOF files: copy to Redis with `skink export --format resp | \
-    redis-cli --pipe` and SAVE there, or use `skink backup`";
+pub const EXPORT_ADVICE: &str = "Skink has no AOF files, and does not act as a master for Redis: write an \
+    uncompressed RDB file with `skink export dump.rdb`, copy with `skink export --to URL`, or use `skink backup`";
 
 /// Returns whether a file or folder is named as Redis names its data, perhaps with the suffix of `gzip`.
 pub fn has_redis_name(path: &Path) -> bool {

@@ -56,8 +56,8 @@ pub struct ExportArguments {
     /// The file to create or replace once the export is complete [default: standard output]
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Format of the output [default: csv or resp if that is the extension of FILE, otherwise jsonl]
-    #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv, Format::Resp], EXPORT_ADVICE))]
+    /// Format of the output [default: csv, rdb or resp if that is the extension of FILE, otherwise jsonl]
+    #[arg(long, value_parser = Format::parser(&[Format::Jsonl, Format::Csv, Format::Rdb, Format::Resp], EXPORT_ADVICE))]
     pub format: Option<Format>,
     /// Export only the shard with this name [default: all shards]
     #[arg(long, value_name = "NAME")]
@@ -68,6 +68,32 @@ pub struct ExportArguments {
     /// The servers, and how to authenticate.
     #[command(flatten)]
     pub connection: ConnectArguments,
+    /// The Redis server to write to instead of a file.
+    #[command(flatten)]
+    pub destination: DestinationArguments,
+}
+
+/// Arguments of `skink export --to`.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Copy to Redis")]
+#[group(requires = "to", conflicts_with_all = ["file", "format"])]
+pub struct DestinationArguments {
+    /// Copy all keys to this empty Redis or Valkey server, or to the Redis Cluster of this node, then compare both
+    /// sides. Stop Skink's writers first. The URL is `redis://USER@HOST:PORT` (`rediss://` for TLS)
+    #[arg(long, value_name = "URL")]
+    pub to: Option<RedisUrl>,
+    /// File whose first line is the destination's password.
+    #[arg(long, value_name = "FILE")]
+    pub to_password_file: Option<PathBuf>,
+    /// Connect to the destination with TLS, trusting the certificates in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub to_tls_ca: Option<PathBuf>,
+    /// Connect to the destination with TLS, presenting the client certificate in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub to_tls_cert: Option<PathBuf>,
+    /// Private key of that certificate [default: the certificate file]
+    #[arg(long, value_name = "FILE", requires = "to_tls_cert")]
+    pub to_tls_key: Option<PathBuf>,
 }
 
 /// Arguments of `skink import`.

@@ -1,5 +1,5 @@
 //! The files of `skink export` and `skink import`: JSON lines or CSV, with one row per key, or several for a large
-//! collection. An export can also be a list of Redis commands, and an import can also read an RDB file.
+//! collection. Both also take RDB files, and an export can be a list of Redis commands.
 //!
 //! `docs/reference/import-export.md` specifies the fields. Every row has the same shape, so that other tools need not
 //! skip a trailer. Instead, each row has a running checksum, and the last one is marked. That locates corruption, and
@@ -17,6 +17,7 @@ mod rdb;
 mod reader;
 mod rebuild;
 mod resp;
+mod rdb_writer;
 mod row;
 mod table;
 mod template;
@@ -26,6 +27,7 @@ pub use elements::{CHUNK_WEIGHT, Element, weight};
 pub use formula::{is_formula, needs_quotes};
 pub use lines::{Place, ReadError, is_redis_data};
 pub use rdb::{Found, RdbReader, describe_key};
+pub use rdb_writer::RdbWriter;
 pub use reader::{ReadOptions, Reader};
 pub use rebuild::{Rebuild, Request, field_expiry, owned};
 pub use row::check_lengths;

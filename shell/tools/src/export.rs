@@ -1,17 +1,19 @@
-//! `skink export`: writes all keys to a file, from one consistent cut of each shard. It holds two pages of each shard in
+//! `skink export`: writes all keys to a file or to Redis, from one consistent cut of each shard. It holds two pages of each shard in
 //! memory, and the open deliveries.
 
 mod deliveries;
 mod output;
 pub(crate) mod source;
+mod to_server;
 
 use crate::arguments::ExportArguments;
 use crate::client::all_shards::ShardError;
 use crate::client::merge::Merge;
 use crate::client::points::{Past, PointError};
-use crate::client::{AccessError, ClientError};
+use crate::client::{AccessError, ClientError, Connector};
 use crate::dump::pages::PageError;
-use crate::dump::{Format, Record, Value, Writer};
+use crate::dump::{Format, RdbWriter, Record, Value, Writer, describe_key, payload};
+use crate::import::outbound::OutboundError;
 use crate::terminal::numbers::thousands;
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::report;
@@ -25,6 +27,7 @@ use source::{Row, Source, Stored};
 use std::io::{self, BufWriter, ErrorKind, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::SystemTime;
 use thiserror::Error;
 
 /// Why an export failed.
@@ -81,7 +84,13 @@ pub enum ExportError {
          --format jsonl"
     )]
     Terminal,
-    /// The output is named like a file of Redis.
+    /// A copy to Redis failed before its first write.
+    #[error("nothing was exported")]
+    Rejected(#[source] OutboundError),
+    /// It failed later.
+    #[error("the copy is not usable; empty the destination with FLUSHALL before you run it again")]
+    Incomplete(#[from] OutboundError),
+    /// The output is named like another file of Redis than a plain RDB file.
     #[error("{}", redis_files::EXPORT_ADVICE)]
     RedisFile,
     /// The output cannot be written.
@@ -129,15 +138,6 @@ pub fn run(arguments: &ExportArguments) -> Result<ExitCode, ExportError> {
 }
 
 fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
-    let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
-    if path.is_some_and(redis_files::has_redis_name) {
-        return Err(ExportError::RedisFile);
-    }
-    let by_extension = || Format::from_str(path?.extension()?.to_str()?, true).ok();
-    let format = arguments.format.or_else(by_extension).unwrap_or(Format::Jsonl);
-    let name = path.map_or_else(|| "stdout".into(), |path| path.display().to_string());
-    let unwritable = |source| ExportError::Output { name: name.clone(), source };
-
     let mut connector = arguments.connection.connector()?;
     if let Some(wanted) = &arguments.at {
         let past = Past::find(&connector, None, wanted)?;
@@ -145,38 +145,85 @@ fn export(arguments: &ExportArguments) -> Result<(), ExportError> {
         past.warning().iter().for_each(|warning| report::warn(warning));
         connector = connector.at(Some(past));
     }
+    let tally = match &arguments.destination.to {
+        Some(url) => to_server::copy(url, &connector, arguments)?,
+        None => write_file(&connector, arguments)?,
+    };
+    tally.report(arguments);
+    Ok(())
+}
+
+fn write_file(connector: &Connector, arguments: &ExportArguments) -> Result<Tally, ExportError> {
+    let path = arguments.file.as_deref().filter(|path| *path != Path::new("-"));
+    let by_extension = || Format::from_str(path?.extension()?.to_str()?, true).ok();
+    let format = arguments.format.or_else(by_extension).unwrap_or(Format::Jsonl);
+    if path.is_some_and(redis_files::has_redis_name) && [Some(format), by_extension()] != [Some(Format::Rdb); 2] {
+        return Err(ExportError::RedisFile);
+    }
+    let name = path.map_or_else(|| "stdout".into(), |path| path.display().to_string());
+    let unwritable = |source| ExportError::Output { name: name.clone(), source };
     let output = Output::open(path).map_err(unwritable)?;
     let is_terminal = output.file().is_terminal();
-    if is_terminal && format == Format::Resp {
+    if is_terminal && matches!(format, Format::Resp | Format::Rdb) {
         return Err(ExportError::Terminal);
     }
-    let mut source = Source::pin(&connector, arguments.shard.as_deref())?;
-    let (libraries, mut deliveries) = (source.libraries()?, deliveries::read(&mut source)?);
+    let mut source = Source::pin(connector, arguments.shard.as_deref())?;
     let only = arguments.connection.connect.database();
+    let (buffered, label) = (BufWriter::with_capacity(256 << 10, output.file()), (!is_terminal).then_some("exporting"));
+    let libraries = source.libraries()?;
+    let tally = if format == Format::Rdb {
+        let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let (mut writer, mut expiring) = (RdbWriter::new(buffered, now_ms).map_err(unwritable)?, None);
+        let mut write = |record: Record| {
+            if let (None, Value::Part(part)) = (&expiring, &record.value) {
+                let place = record.database.unwrap_or_default().get().into();
+                let name = || describe_key(place, &record.key, "its fields expire");
+                expiring = payload::earliest_expiry(part.value_type, &part.elements).map(|_| name());
+            }
+            writer.add(record).map_err(unwritable)
+        };
+        libraries.into_iter().try_for_each(&mut write)?;
+        let tally = walk(&mut source, only, label, &mut write)?;
+        writer.finish().map_err(unwritable)?;
+        if let Some(first) = expiring {
+            report::warn(&format!("{first}, so only Redis 7.4 or newer loads this file; for Valkey, use --to"));
+        }
+        tally
+    } else {
+        let mut writer = Writer::new(buffered, format).map_err(unwritable)?;
+        let mut write = |record: Record| match is_terminal && format == Format::Csv && overwrites_its_line(&record) {
+            true => Err(ExportError::Terminal),
+            false => writer.add(record).map_err(unwritable),
+        };
+        libraries.into_iter().try_for_each(&mut write)?;
+        let tally = walk(&mut source, only, label, &mut write)?;
+        writer.finish().map(|()| tally).map_err(unwritable)?
+    };
+    source.end();
+    output.commit().map(|()| tally).map_err(unwritable)
+}
+
+/// Passes the keys of all databases or of `only` one to `write`. With a `label`, it shows its progress.
+fn walk(
+    source: &mut Source,
+    only: Option<Space>,
+    label: Option<&'static str>,
+    write: &mut dyn FnMut(Record) -> Result<(), ExportError>,
+) -> Result<Tally, ExportError> {
+    let mut deliveries = deliveries::read(source)?;
     let databases = Vec::from_iter(Space::databases().filter(|database| {
         only.is_none_or(|only| only == *database)
             && (source.key_count(*database) > 0 || deliveries.contains_key(database))
     }));
     let total = databases.iter().map(|database| source.key_count(*database)).fold(0, u64::saturating_add);
-    let bar = if is_terminal { ProgressBar::hidden() } else { progress::bar("exporting", Unit::Keys, Some(total)) };
-    let mut writer = Writer::new(BufWriter::with_capacity(256 << 10, output.file()), format).map_err(unwritable)?;
-    let mut write = |record: Record| match is_terminal && format == Format::Csv && overwrites_its_line(&record) {
-        true => Err(ExportError::Terminal),
-        false => writer.add(record).map_err(unwritable),
-    };
-    libraries.into_iter().try_for_each(&mut write)?;
-    let mut keys = Keys { write: &mut write, named: None, bar, tally: Tally::default() };
+    let bar = label.map_or_else(ProgressBar::hidden, |label| progress::bar(label, Unit::Keys, Some(total)));
+    let mut keys = Keys { write, named: None, bar, tally: Tally::default() };
     for database in databases {
         // The rows of a single database do not name it, so that they can be imported into any other.
         keys.named = only.is_none().then_some(database);
-        keys.add_database(&mut source, database, deliveries.remove(&database).unwrap_or_default())?;
+        keys.add_database(source, database, deliveries.remove(&database).unwrap_or_default())?;
     }
-    let Keys { bar, tally, .. } = keys;
-    source.end();
-    writer.finish().and_then(|()| output.commit()).map_err(unwritable)?;
-    drop(bar);
-    tally.report(arguments.shard.as_deref());
-    Ok(())
+    Ok(keys.tally)
 }
 
 /// Returns whether a record has a carriage return that ends no line. CSV encodes all other control characters but tabs
@@ -252,9 +299,10 @@ struct Tally {
 }
 
 impl Tally {
-    fn report(&self, shard: Option<&str>) {
-        let place = shard.map(|name| format!(" of shard {name}")).unwrap_or_default();
-        report::note(&format!("exported {}{place}", progress::keys(self.keys)));
+    fn report(&self, arguments: &ExportArguments) {
+        let place = arguments.shard.as_ref().map(|name| format!(" of shard {name}")).unwrap_or_default();
+        let compared = arguments.destination.to.as_ref().map_or("", |_| "; compared with the copies, all are equal");
+        report::note(&format!("exported {}{place}{compared}", progress::keys(self.keys)));
         if self.jobs > 0 {
             report::note(&format!("open deliveries exported as jobs in their lists: {}", thousands(self.jobs)));
         }

@@ -8,6 +8,8 @@
 
 mod abilities;
 mod assessment;
+mod audit;
+mod digest;
 mod dumped;
 pub(crate) mod filter;
 mod follow;
@@ -18,6 +20,7 @@ mod keyspace;
 mod libraries;
 mod migration;
 mod notifications;
+pub(crate) mod outbound;
 mod redirect;
 mod redis_folder;
 mod replica;

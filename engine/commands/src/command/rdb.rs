@@ -16,6 +16,7 @@
 
 mod encode;
 mod file;
+mod file_writer;
 mod foreign;
 mod input;
 mod listpack;
@@ -29,6 +30,7 @@ mod ziplist;
 
 pub use encode::{Ambiguous, Encoder, Encoding, STREAM_NODE_LEN, StreamCounters, StreamNode};
 pub use file::{Event, is_rdb_start, read_file};
+pub use file_writer::FileWriter;
 pub use foreign::ModuleType;
 
 use super::sizes::{MAX_WORK, MAX_WRITTEN_LEN};

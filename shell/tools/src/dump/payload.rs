@@ -14,15 +14,30 @@ const FEW_ELEMENTS: usize = 16;
 
 /// Returns the payload of checked elements. There is none for a stream, or if a member or field is repeated.
 pub fn encode(value_type: ValueType, elements: &[Element]) -> Option<Vec<u8>> {
-    let mut encoder = Encoder::begin(match value_type {
-        _ if has_repetition(value_type, elements) => return None,
-        ValueType::List => Encoding::List,
-        ValueType::Set => Encoding::Set,
-        ValueType::SortedSet => Encoding::SortedSet,
-        ValueType::Hash => Encoding::Hash { earliest_ms: elements.iter().filter_map(field_expiry).min().unwrap_or(0) },
-        _ => return None,
-    });
+    let encoding = encoding(value_type, earliest_expiry(value_type, elements));
+    let mut encoder = Encoder::begin(encoding.filter(|_| !has_repetition(value_type, elements))?);
     encoder.number(elements.len() as u64);
+    append(&mut encoder, value_type, elements).map(|()| encoder.finish())
+}
+
+/// Returns the earliest expiry of a hash's fields, if any expires.
+pub fn earliest_expiry(value_type: ValueType, elements: &[Element]) -> Option<u64> {
+    elements.iter().take_while(|_| value_type == ValueType::Hash).filter_map(field_expiry).min()
+}
+
+/// Returns the encoding of a collection other than a stream.
+pub(super) fn encoding(value_type: ValueType, earliest_ms: Option<u64>) -> Option<Encoding> {
+    match value_type {
+        ValueType::List => Some(Encoding::List),
+        ValueType::Set => Some(Encoding::Set),
+        ValueType::SortedSet => Some(Encoding::SortedSet),
+        ValueType::Hash => Some(Encoding::Hash { earliest_ms: earliest_ms.unwrap_or(0) }),
+        _ => None,
+    }
+}
+
+/// Appends elements of such a collection. Returns `None` if one is invalid.
+pub(super) fn append(encoder: &mut Encoder, value_type: ValueType, elements: &[Element]) -> Option<()> {
     for element in elements {
         match (value_type, element.as_slice()) {
             (ValueType::Hash, [name, value, ..]) => encoder.field(name, value, field_expiry(element).unwrap_or(0)),
@@ -34,7 +49,7 @@ pub fn encode(value_type: ValueType, elements: &[Element]) -> Option<Vec<u8>> {
             _ => return None,
         }
     }
-    Some(encoder.finish())
+    Some(())
 }
 
 /// Returns the element that a piece of a payload or an RDB file is, unless it belongs to a stream. A score has the same

@@ -27,7 +27,7 @@ pub fn parse_id(text: &[u8]) -> Option<StreamId> {
 }
 
 /// Parses an integer without a plus or leading zeros.
-fn integer<T: FromStr + ToString>(text: &[u8]) -> Option<T> {
+pub(super) fn integer<T: FromStr + ToString>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|number: &T| number.to_string().as_bytes() == text)
 }
 
@@ -52,9 +52,16 @@ pub struct Rebuild {
     last_added: StreamId,
     placeholder: Option<Vec<u8>>,
     has_ended: bool,
+    /// For Redis 8, which limits a group's counter to the entries added so far: the commands that set those at the end.
+    counters: Option<Vec<Request>>,
 }
 
 impl Rebuild {
+    /// Starts a collection for a server that may be Redis.
+    pub fn for_redis() -> Rebuild {
+        Rebuild { counters: Some(Vec::new()), ..Rebuild::default() }
+    }
+
     /// Returns the commands that add the next elements. It is a single command, unless they are parts of a stream or
     /// fields that expire.
     ///
@@ -126,6 +133,9 @@ impl Rebuild {
             _ if self.has_ended => return None,
             [b"group", name, id, read] if self.groups.insert(hash(name)) => {
                 parse_id(id).and(at_least(-1, read))?;
+                if let Some(counters) = &mut self.counters {
+                    counters.push(owned(&[b"XGROUP", b"SETID", key, name, id, b"ENTRIESREAD", read]));
+                }
                 owned(&[b"XGROUP", b"CREATE", key, name, id, b"MKSTREAM", b"ENTRIESREAD", read])
             }
             [b"consumer", group, name] if self.groups.contains(&hash(group)) => {
@@ -166,6 +176,7 @@ impl Rebuild {
             _ => return None,
         };
         out.push(request);
+        out.extend(self.counters.take_if(|_| self.has_ended).into_iter().flatten());
         Some(())
     }
 

@@ -1,8 +1,8 @@
 //! Writes records as the Redis commands that create them, which is the input of `redis-cli --pipe`.
 
-use super::{Rebuild, Record, Request, Value, owned};
+use super::{Rebuild, Record, Value, owned};
 use crate::client::encode;
-use skink_commands::key::{Space, ValueType};
+use skink_commands::key::Space;
 use std::io::{self, Write};
 
 /// What the commands so far mean for the next ones.
@@ -10,8 +10,6 @@ use std::io::{self, Write};
 pub struct Commands {
     selected: Option<Space>,
     rebuild: Rebuild,
-    /// The commands that follow the collection's last element.
-    deferred: Vec<Request>,
 }
 
 impl Commands {
@@ -32,20 +30,11 @@ impl Commands {
             (Value::Part(part), _) => part,
         };
         if part.number == 1 {
-            self.rebuild = Rebuild::default();
+            self.rebuild = Rebuild::for_redis();
             send(&[b"DEL", key])?;
-        }
-        for element in &part.elements {
-            // Redis 8 limits a group's counter to the entries added so far, which are none when the group is created.
-            if let (ValueType::Stream, [kind, name, id, read]) = (part.value_type, element.as_slice())
-                && kind == b"group"
-            {
-                self.deferred.push(owned(&[b"XGROUP", b"SETID", key, name, id, b"ENTRIESREAD", read]));
-            }
         }
         let mut requests = self.rebuild.add(key, part.value_type, &part.elements).map_err(io::Error::other)?;
         if part.is_last {
-            requests.append(&mut self.deferred);
             requests.extend(expiry.map(|at_ms| owned(&[b"PEXPIREAT", key, &at_ms])));
         }
         requests.iter().try_for_each(|request| send(&request.iter().map(Vec::as_slice).collect::<Vec<_>>()))

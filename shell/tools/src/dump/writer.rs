@@ -57,7 +57,7 @@ impl<W: Write> Writer<W> {
             Format::Jsonl => json::write(&mut self.output, row),
             Format::Csv => csv::write(&mut self.output, row),
             Format::Resp => Ok(()),
-            Format::Rdb => unreachable!("an export is never an RDB file"),
+            Format::Rdb => unreachable!("`RdbWriter` writes those"),
         }
     }
 }

@@ -6,9 +6,8 @@
 //! the dirty keys, which keeps the stop, the application's downtime, short.
 //!
 //! Whatever else could break that invariant is observed every second. It ends the import, or leaves a [`Doubt`] that a
-//! comparison resolves: commands that tracking misses, [other writers](audit) at the destination, and clocks.
+//! comparison resolves: commands that tracking misses, [other writers](super::audit) at the destination, and clocks.
 
-mod audit;
 mod error;
 mod operator;
 mod sorted_set;
@@ -29,7 +28,7 @@ use crate::client::{ErrorCode, RedisUrl, Reply, Timeouts};
 use crate::dump::pages::PageError;
 use crate::terminal::numbers::{milliseconds, thousands};
 use crate::terminal::progress;
-use audit::{Audit, Writers};
+use super::audit::{Audit, Writers};
 use error::Cause;
 use operator::{Operator, QUIET_TIME, Round, say};
 use skink_commands::command::MAX_KEY_LEN;

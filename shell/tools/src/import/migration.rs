@@ -16,6 +16,7 @@
 
 use super::BATCH_BYTES;
 use super::assessment::Assessment;
+use super::digest::Digest;
 use super::filter::KeyFilter;
 use super::gaps::{self, Gap, Gaps};
 use super::hazards::{Exemptions, Hazard, Subject};
@@ -31,15 +32,15 @@ use crate::arguments::{Existing, ImportArguments, Risk};
 use crate::client::info::Info;
 use crate::client::{AccessError, ErrorCode, RedisUrl, Timeouts};
 use crate::dump::pages::{self, PageError};
-use crate::dump::{Part, Place, Record, Value, describe_key, field_expiry};
+use crate::dump::{Part, Place, Record, Value, describe_key};
 use crate::terminal::numbers::milliseconds;
 use crate::terminal::progress::{self, Unit};
 use crate::terminal::sanitize::sanitize;
 use indicatif::ProgressBar;
 use skink_commands::command::family::collection::member_hash;
-use skink_commands::key::{ElementShape, Space, ValueType};
+use skink_commands::key::{Space, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
+use std::hash::RandomState;
 use std::io::{self, Write};
 use std::iter::repeat;
 use std::sync::Arc;
@@ -51,8 +52,6 @@ use thiserror::Error;
 const SORTED_BYTES: usize = 8 << 20;
 /// A key may expire this much earlier on one side, because clocks differ.
 pub const CLOCK_TOLERANCE_MS: u64 = 1000;
-/// Fields that expire within this time are not compared, because they may expire between the reads of the two sides.
-const FIELD_HORIZON_MS: u64 = 60_000;
 /// How often a step is repeated if the destination is unavailable, and the pause before each time.
 const RETRIES: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -732,7 +731,7 @@ impl Migration {
 
     /// Returns the digest that a comparison starts from.
     fn empty_digest(&mut self) -> Digest {
-        Digest { horizon_ms: self.target().now_ms() + FIELD_HORIZON_MS, ..Digest::default() }
+        Digest::at(self.target().now_ms())
     }
 
     /// Returns whether a key of the destination is a hash whose fields have all expired, or are about to.
@@ -856,63 +855,4 @@ fn is_transient(failure: &Failure) -> bool {
 /// Returns whether the destination has rejected the contents of a write.
 pub fn is_rejection(failure: &Failure) -> bool {
     matches!(failure, Failure::Destination(PageError::Refused(text)) if ErrorCode::of(text) == ErrorCode::Generic)
-}
-
-/// A fingerprint of a value: sums of the keyed hashes of its elements. Their order matters only in a list.
-#[derive(Default, Clone, Copy, PartialEq, Eq)]
-struct Digest {
-    count: u64,
-    value: u64,
-    /// The sum for a stream's groups, consumers and pending entries. `value` is that for everything else.
-    groups: u64,
-    /// Fields that expire by this time are left out, in milliseconds since the Unix epoch.
-    horizon_ms: u64,
-}
-
-impl Digest {
-    /// Adds a key's whole value. The inner error concerns only this key.
-    fn of_key(
-        mut self,
-        hasher: &RandomState,
-        mut side: Keyspace<'_>,
-        info: &KeyInfo,
-    ) -> Result<Result<Digest, PageError>, PageError> {
-        let read = side.read(info, &mut |value| {
-            self = self.with(hasher, value);
-            Ok(())
-        });
-        match read {
-            Err(error) if !concerns_key(&error) => Err(error),
-            read => Ok(read.map(|()| self)),
-        }
-    }
-
-    /// Adds a string, or the next part of a collection.
-    fn with(mut self, hasher: &RandomState, value: Value) -> Digest {
-        let part = match value {
-            Value::String(string) | Value::Library(string) => return Digest { value: hasher.hash_one(string), ..self },
-            Value::Part(part) => part,
-        };
-        let shape = part.value_type.info().element;
-        for mut element in part.elements {
-            if part.value_type == ValueType::Hash && field_expiry(&element).is_some_and(|it| it <= self.horizon_ms) {
-                continue;
-            }
-            match (shape, element.as_mut_slice()) {
-                // Skink stores -0 as 0.
-                (ElementShape::ScoredMember, [_, score]) if score == b"-0" => *score = b"0".into(),
-                // A delivery time is computed from an idle time, so it varies with the latency.
-                (ElementShape::Entry, [kind, _, _, _, time, _]) if kind == b"pending" => time.clear(),
-                _ => {}
-            }
-            let sum = match (shape, element.first().map(Vec::as_slice)) {
-                (ElementShape::Entry, Some(b"group" | b"consumer" | b"pending")) => &mut self.groups,
-                _ => &mut self.value,
-            };
-            let position = (shape == ElementShape::Value).then_some(self.count);
-            *sum = sum.wrapping_add(hasher.hash_one((position, element)));
-            self.count += 1;
-        }
-        self
-    }
 }

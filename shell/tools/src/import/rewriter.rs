@@ -1,5 +1,5 @@
-//! The writes of `skink undo`. They are those of an import that keeps existing keys, except for versions that the
-//! caller names by their revision.
+//! The writes of `skink undo` and `skink export --to`. They are those of an import that keeps existing keys, except for
+//! versions that the caller names by their revision.
 
 use super::routed::Routed;
 use super::target::{Batch, Target, TargetError};
@@ -15,14 +15,14 @@ type Declined = Vec<(Space, Vec<u8>)>;
 
 /// The connections to all shards, and the unsent writes of one database.
 pub struct Rewriter {
-    targets: Routed<Target>,
-    writes: Writes,
+    pub(super) targets: Routed<Target>,
+    pub(super) writes: Writes,
     database: Space,
     records: Batch,
     bytes: usize,
     deletions: Vec<(Vec<u8>, u64)>,
     /// The keys that were left alone, because another client had written them meanwhile.
-    declined: Declined,
+    pub(super) declined: Declined,
 }
 
 impl Rewriter {

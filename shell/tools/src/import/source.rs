@@ -346,8 +346,13 @@ fn unlisted(error: ListError) -> PageError {
 
 /// Makes the advice in a connection error name the source's options instead of the destination's.
 fn with_source_options(error: &dyn Error) -> PageError {
+    Refused(with_option_prefix(error, "from"))
+}
+
+/// Returns the text of a connection error whose options start with `prefix`.
+pub fn with_option_prefix(error: &dyn Error, prefix: &str) -> String {
     let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
     let options = ["password-file", "tls-ca", "tls-cert", "tls-key"];
-    let rename = |text: String, name| text.replace(&format!(" --{name}"), &format!(" --from-{name}"));
-    Refused(options.into_iter().fold(format!("{error}{cause}"), rename))
+    let rename = |text: String, name| text.replace(&format!(" --{name}"), &format!(" --{prefix}-{name}"));
+    options.into_iter().fold(format!("{error}{cause}"), rename)
 }

@@ -115,8 +115,10 @@ impl Target {
         let reply = connector.read(&mut client, &[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
         let limit = match &reply {
             Reply::Map(settings) => settings.first().and_then(|(_, value)| value.number()),
-            // Writing keys must not require an administrative permission.
-            Reply::Error(error) if ErrorCode::of(error) == ErrorCode::NoPerm => Some(DEFAULT_MAX_VALUE_LEN as u64),
+            // Writing keys must not require an administrative permission, nor a command that a hosted Redis lacks.
+            Reply::Error(error) if matches!(ErrorCode::of(error), ErrorCode::NoPerm | ErrorCode::Generic) => {
+                Some(DEFAULT_MAX_VALUE_LEN as u64)
+            }
             _ => None,
         };
         let max_value_len = limit.ok_or_else(|| refused("CONFIG GET", reply))? as usize;

@@ -129,6 +129,8 @@ pub struct Writes {
     unfinished: BTreeMap<(Space, Vec<u8>), Unfinished>,
     /// Whether to stage small collections too, which removes any staging key that an earlier attempt has left.
     pub stages_all: bool,
+    /// Whether the server is Redis or Valkey, which encode the expiries of fields differently.
+    pub is_for_redis: bool,
     pub totals: Totals,
 }
 
@@ -143,6 +145,7 @@ impl Writes {
             kept_keys: None,
             unfinished: BTreeMap::new(),
             stages_all: false,
+            is_for_redis: false,
             totals: Totals::default(),
         }
     }
@@ -213,7 +216,8 @@ impl Writes {
         value_type: ValueType,
         elements: &[Element],
     ) -> Result<bool, TargetError> {
-        let Some(payload) = payload::encode(value_type, elements) else { return Ok(false) };
+        let is_portable = !self.is_for_redis || payload::earliest_expiry(value_type, elements).is_none();
+        let Some(payload) = payload::encode(value_type, elements).filter(|_| is_portable) else { return Ok(false) };
         // Restoring it would delete an existing key.
         let has_expired = |element| field_expiry(element).is_some_and(|at_ms| at_ms <= server.now_ms);
         if record.has_expired(server.now_ms) || elements.iter().all(has_expired) {
@@ -259,7 +263,8 @@ impl Writes {
         let (staging, is_new) = (staging_key(&record.key, client.client.is_cluster()), staged.is_none());
         let Staged { mut rebuild, owner, mut has_placeholder } = staged.unwrap_or_else(|| {
             let owner = *now_ms + STAGING_MS + RandomState::new().hash_one(place) % STAGING_MS;
-            Staged { rebuild: Rebuild::default(), owner, has_placeholder: false }
+            let rebuild = if self.is_for_redis { Rebuild::for_redis() } else { Rebuild::default() };
+            Staged { rebuild, owner, has_placeholder: false }
         });
         let chunks: Vec<_> = groups(elements, CHUNK_WEIGHT as u64, |element| weight(element) as u64).collect();
         for (index, chunk) in chunks.iter().enumerate() {

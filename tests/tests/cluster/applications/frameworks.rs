@@ -280,6 +280,13 @@ fn rq_runs_each_job_once_across_a_live_import() {
     application.proceed();
     let jobs = application.finish().concat();
     import.succeed();
+    // The backlog also moves out again. Each server then has its own copy of it.
+    let back = RedisServer::start_program("valkey-server", &[]);
+    let (from, to) = (format!("redis://{}", skink.address()), format!("redis://{}", back.address()));
+    let export = skink_tests::server::run(["export", "--connect", &from, "--to", &to]);
+    assert_eq!(export.code, Some(0), "{}", export.text);
     drop(valkey);
-    start(&mut python(), &format!("rq_follow.py finish redis://{} {jobs}", skink.address())).finish();
+    for url in [from, to] {
+        start(&mut python(), &format!("rq_follow.py finish {url} {jobs}")).finish();
+    }
 }

@@ -458,7 +458,7 @@ fn rdb_files_get_advice() {
     let (skink, folder) = (Server::start(&[]), tempfile::tempdir().unwrap());
     let [root, named, new] = ["", "dump.rdb", "new"].map(|it| folder.path().join(it).display().to_string());
     fs::write(&named, b"REDIS0011\xfa").unwrap();
-    let (inward, outward) = ("skink import --from redis://", "skink export --format resp");
+    let (inward, outward) = ("skink import --from redis://", "skink export --to");
     for (arguments, advice) in [
         (&["import", "--from", &named][..], inward),
         (&["import", "--format", "aof"], inward),
@@ -467,8 +467,9 @@ fn rdb_files_get_advice() {
         (&["serve", "--listen", "127.0.0.1:0", "--data", &root], inward),
         (&["serve", "--listen", "127.0.0.1:0", "--data", &named], inward),
         (&["shell", "--data", &root], inward),
-        (&["export", &named], outward),
-        (&["export", "--format", "rdb"], outward),
+        (&["export", &format!("{named}.gz")], outward),
+        (&["export", &named, "--format", "csv"], outward),
+        (&["export", "--format", "aof"], outward),
     ] {
         let ended = server::run(arguments);
         assert!(ended.code != Some(0) && ended.text.contains(advice), "{arguments:?}: {}", ended.text);

@@ -2,6 +2,7 @@
 //! function libraries move.
 
 mod boundaries;
+mod outward;
 mod releases;
 
 use super::migration::{assert_has, contents, execute};

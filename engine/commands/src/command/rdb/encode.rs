@@ -218,6 +218,12 @@ impl Encoder {
         self.string(source);
     }
 
+    /// Takes the bytes so far, for a file. A stream keeps the fields of its newest encoding.
+    pub(super) fn drain(&mut self) -> std::vec::Drain<'_, u8> {
+        self.optional.clear();
+        self.bytes.drain(..)
+    }
+
     /// Returns the payload, with its version and checksum.
     pub fn finish(self) -> Vec<u8> {
         self.finish_at(ClusterVersion::NEWEST)

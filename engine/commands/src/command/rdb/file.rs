@@ -19,10 +19,10 @@ const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
 const PROPERTY: u8 = 250;
 const DATABASE_SIZES: u8 = 251;
-const EXPIRY_MS: u8 = 252;
+pub(super) const EXPIRY_MS: u8 = 252;
 const EXPIRY_SECONDS: u8 = 253;
-const DATABASE: u8 = 254;
-const END: u8 = 255;
+pub(super) const DATABASE: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// The first version with a checksum.
 const CHECKSUM_VERSION: u16 = 5;

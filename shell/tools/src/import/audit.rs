@@ -1,4 +1,4 @@
-//! Detects other clients that write to the destination, without reading its keys.
+//! Detects other clients that write to Skink, without reading its keys.
 //!
 //! Each replica counts the commands of its clients. The write commands of all replicas must add up to those that the
 //! import has sent. Expiry and reads are not among them.

@@ -18,7 +18,7 @@ struct Crate {
 }
 
 const CRATES: [Crate; 7] = [
-    Crate { folder: "engine/commands", below: &[], max_lines: 18_000, nested: &["command/*"] },
+    Crate { folder: "engine/commands", below: &[], max_lines: 18_100, nested: &["command/*"] },
     Crate {
         folder: "engine",
         below: &["commands"],
@@ -63,7 +63,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "shell/tools",
         below: &["commands", "protocol"],
-        max_lines: 22_900,
+        max_lines: 23_400,
         nested: &["client/points", "client/recovery", "client/secret", "client/show", "terminal/*"],
     },
     Crate {

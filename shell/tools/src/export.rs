@@ -1,5 +1,5 @@
-//! `skink export`: writes all keys to a file or to Redis, from one consistent cut of each shard. It holds two pages of each shard in
-//! memory, and the open deliveries.
+//! `skink export`: writes all keys to a file or to Redis, from one consistent cut of each shard. It holds two pages of
+//! each shard in memory, and the open deliveries.
 
 mod deliveries;
 mod output;

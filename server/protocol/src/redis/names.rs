@@ -67,7 +67,7 @@ pub(super) fn advice(name: &str) -> &'static str {
         "sync" | "psync" | "bgrewriteaof" => redis_files::EXPORT_ADVICE,
         "replicaof" | "slaveof" | "replconf" | "restore-asking" | "migrate" => {
             "to copy keys from Redis, run `skink import --from redis://HOST:PORT`; to copy them to Redis, run `skink \
-             export --format resp | redis-cli --pipe`"
+             export --to redis://HOST:PORT`"
         }
         "cluster" => {
             "see CLUSTER HELP. Slots move with `skink slots move`, shards find each other through --shard-map, and \

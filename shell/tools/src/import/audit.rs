@@ -67,8 +67,8 @@ impl Audit {
         })
     }
 
-    /// Returns whether the last check has found a blocked client. Its command is not counted until it ends, but may have
-    /// created a stream's consumer.
+    /// Returns whether the last check has found a blocked client. Its command is not counted until it ends, but may
+    /// have created a stream's consumer.
     pub fn has_blocked_clients(&self) -> bool {
         self.previous.has_blocked_clients
     }

@@ -15,6 +15,7 @@ mod tracker;
 
 pub use error::FollowError;
 
+use super::audit::{Audit, Writers};
 use super::gaps::Gaps;
 use super::keyspace::{GROUP_BYTES, KeyInfo, Scan, groups};
 use super::migration::{CLOCK_TOLERANCE_MS, Difference, Failure, Migration, Pass};
@@ -28,7 +29,6 @@ use crate::client::{ErrorCode, RedisUrl, Reply, Timeouts};
 use crate::dump::pages::PageError;
 use crate::terminal::numbers::{milliseconds, thousands};
 use crate::terminal::progress;
-use super::audit::{Audit, Writers};
 use error::Cause;
 use operator::{Operator, QUIET_TIME, Round, say};
 use skink_commands::command::MAX_KEY_LEN;

@@ -36,7 +36,8 @@ fn redis_and_valkey_start_from_an_export() {
         skink(again.address(), &["import", file.to_str().unwrap()], 0);
         assert!(contents(again.address()) == contents(server.address()), "{program}");
         if program == "redis8-server" {
-            let valkey = Command::new("valkey-server").args(["--port", "0", "--unixsocket", "s"]).args(options).output();
+            let valkey =
+                Command::new("valkey-server").args(["--port", "0", "--unixsocket", "s"]).args(options).output();
             assert!(!valkey.unwrap().status.success());
         }
     }
@@ -74,7 +75,7 @@ fn copy_to_a_server_is_compared() {
 #[ignore = "needs redis-server"]
 fn copy_is_refused_while_any_replica_has_a_writer() {
     let _watchdog = Watchdog::minutes(5, "copy_is_refused_while_any_replica_has_a_writer");
-    let (mut cluster, redis) = (Cluster::start(&[]), RedisServer::start());
+    let (cluster, redis) = (Cluster::start(&[]), RedisServer::start());
     let [first, second] = others(cluster.leader())[..] else { unreachable!() };
     let (address, url) = (cluster.addresses().client(first), format!("redis://{}", redis.address()));
     let (mut worker, mut writer) = (cluster.wire(second), cluster.wire(second));

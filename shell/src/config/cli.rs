@@ -52,10 +52,10 @@ pub enum Command {
     Serve(Box<ServeArguments>),
     /// Run statements and Redis commands, interactively or from a script.
     Shell(ShellArguments),
-    /// Bring back the keys of a wrong FLUSHALL, DELETE, UPDATE or import, while the cluster serves.
+    /// Bring back the keys of a wrong FLUSHALL, DELETE, UPDATE or import.
     ///
-    /// It reads them from a restore point, shows what it would restore, and asks. It is safe to interrupt and to
-    /// repeat.
+    /// While the cluster serves, it reads them from a restore point, shows what it would restore, and asks. It is safe
+    /// to interrupt and to repeat.
     Undo(UndoArguments),
     /// Verify every checksum in a data directory or backup.
     Verify(VerifyArguments),

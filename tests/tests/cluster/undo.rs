@@ -151,7 +151,7 @@ fn named_point_needs_a_pattern_and_shows_each_user_its_own_keys() {
     let server = Server::start(&[SMALL, &["--acl-file", users.path().to_str().unwrap()]].concat());
     let (address, mut wire) = (server.address(), server.wire());
     wire.exchange("MSET a1 1 a2 2 b 3", "+OK");
-    let number = shell(address, "CREATE RESTORE POINT 'release-1';").lines().last().unwrap().to_string();
+    let number = shell(address, "CREATE RESTORE POINT 'release-1';").split_whitespace().last().unwrap().to_string();
     wire.exchange("DEL a1 a2 b; RESTOREPOINT CREATE 7", ":3; -ERR the name");
     assert!(tool(address, 1, &["undo", "-y"]).contains("no restore point precedes"));
     assert!(tool(address, 1, &["undo", "release-1", "-y"]).contains("--match"));
@@ -212,7 +212,10 @@ fn flushes_share_a_point_and_backups_have_none() {
     assert!(kept.len() == 2 && kept.iter().all(|backup| !backup.join("archive/points").exists()), "{kept:?}");
     let read = |folder: &str, text: &str| run(["shell", "--data", folder, "-c", &format!(".mode raw\n{text}")]).text;
     let older = kept.iter().min().unwrap().to_str().unwrap();
-    assert_eq!(read(older, "SELECT sum(age) FROM 'user:%'; HGET user:7 age\n.use 3\nGET other"), "4950\n7\n3\n");
+    assert_eq!(
+        read(older, "SELECT sum(age) FROM 'user:%'; HGET user:7 age\n.use 3\nGET other"),
+        "sum(age)\n4950\n7\n3\n"
+    );
     assert_eq!(read(backups, "GET test"), "199\n");
     assert!(read(backups, ".at now\nSET a 1").contains("READONLY"));
 

@@ -91,7 +91,9 @@ fn disk_use_falls_after_mass_deletion() {
         assert!(wire.say("CHECKPOINT").starts_with(['*', '+', ':']));
         assert!(disk_use(server.data()) > 187 * MIB);
         if is_flush {
-            assert_eq!(wire.say("FLUSHALL"), "+OK\\r\\n");
+            wire.exchange("FLUSHALL", "+OK");
+            assert!(disk_use(server.data()) > 187 * MIB, "its restore point has the data");
+            wire.exchange("RESTOREPOINT ERASE", "+OK");
         } else {
             (1..keys).for_each(|key| wire.send(&request(&[b"DEL", key.to_string().as_bytes()])));
             (1..keys).for_each(|_| assert_eq!(wire.reply(), b":1\r\n"));

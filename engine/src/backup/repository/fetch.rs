@@ -37,6 +37,8 @@ use std::sync::Arc;
 pub(super) const FETCH_STEP: u64 = 8 * BLOCK_LEN;
 /// The most files whose requests are sent together. They fit in the buffer of a socket.
 const MAX_ANNOUNCED: usize = 64;
+/// The most bytes that they read, which an interruption loses.
+const MAX_READ_AHEAD: u64 = BLOCK_LEN / 2;
 
 /// A range of a segment's file.
 pub type Part = (SegmentId, Range<u64>);
@@ -155,17 +157,17 @@ impl<'a> Fetch<'a> {
         Ok(self.fetched)
     }
 
-    /// Announces the requests for as many of the first `files` as make one step. Returns their number.
+    /// Announces the requests for as many of the first `files` as the limits allow. Returns their number.
     fn announce<S: Source>(&self, files: &[(SegmentId, SegmentCut)], source: &mut S) -> Result<usize, S::Error> {
-        let (mut hashes, mut reads, mut bytes, mut count) = (Vec::new(), Vec::new(), 0, 0);
+        let (mut hashes, mut reads, mut hashed, mut read, mut count) = (Vec::new(), Vec::new(), 0, 0, 0);
         for (id, cut) in files.iter().take(MAX_ANNOUNCED) {
-            bytes += cut.length;
-            if bytes > FETCH_STEP {
-                break;
-            }
             let paths = [self.folder.join(Place::segment_name(*id, cut.generation))];
             let mut paths = paths.into_iter().chain(self.previous_file(*id, cut).map(|(path, _)| path));
             let here = paths.find_map(|path| self.disk.metadata(&path).ok()).map_or(0, |it| it.len.min(cut.length));
+            (hashed, read) = (hashed + here, read + cut.length - here);
+            if hashed > FETCH_STEP || read > MAX_READ_AHEAD {
+                break;
+            }
             hashes.extend((here > 0).then_some((*id, 0..here)));
             reads.extend((here < cut.length).then_some((*id, here..cut.length)));
             count += 1;

@@ -206,7 +206,8 @@ impl Router<'_> {
     /// Lets a mass deletion wait for its restore point, which then has the earlier writes of its connection too.
     #[cold]
     fn wait_for_restore_point(&self, plan: &Plan) -> Result<(), Stop> {
-        let Some(mut change) = deletion_by(plan.command()) else { return Ok(()) };
+        let has_points = || self.context.server.replica.engine().archive().points().obstacle().is_none();
+        let Some(mut change) = deletion_by(plan.command()).filter(|_| has_points()) else { return Ok(()) };
         self.wait_for(WaitsFor::Everything)?;
         gate::check_quorum(&self.context.server, self.client, false)?;
         change.user = self.auth.actor().user().into();

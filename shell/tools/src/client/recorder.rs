@@ -28,6 +28,9 @@ pub struct Recorder {
 }
 
 impl Recorder {
+    /// No key has this revision, so an undo takes one that is recorded with it for a later write.
+    pub const UNKNOWN: u64 = 1;
+
     /// Takes a point, or shares a recent one that includes the revision `after`. Returns `None` if there is none.
     ///
     /// # Errors

@@ -82,8 +82,9 @@ pub struct Target {
     clock: (u64, Instant),
     timeouts: Timeouts,
     sent: Sent,
-    /// Set if the keys that are written must be recorded for `skink undo`.
-    recorder: Option<Recorder>,
+    /// Set if the keys that are written must be recorded for `skink undo`. With it, whether the user may run the
+    /// transactions that tell their new revisions.
+    recorder: Option<(Recorder, bool)>,
 }
 
 /// What an import has sent to its destination.
@@ -220,11 +221,14 @@ impl Target {
         let (now_ms, before) = (self.now_ms(), writes.totals.commands);
         let client = Redirecting { client: &mut self.client, connector: &self.connector, others: &mut self.others };
         let mut server = Server { client, now_ms, allows_restore: &mut self.allows_restore };
-        writes.revisions = self.recorder.as_ref().map(|_| Vec::new());
+        writes.revisions = matches!(self.recorder, Some((_, true))).then(Vec::new);
         let added = batch.iter().try_for_each(|(place, record)| writes.add(&mut server, *place, record));
         let result = added.and_then(|()| writes.flush(&mut server.client));
         self.sent.writes += writes.totals.commands - before;
-        if let Some((recorder, written)) = self.recorder.as_mut().zip(writes.revisions.take()) {
+        if let Some((recorder, _)) = &mut self.recorder {
+            let ended = batch.iter().filter(|(_, record)| record.value.is_last());
+            let unknown = || ended.map(|(_, record)| (record.key.clone(), Recorder::UNKNOWN)).collect();
+            let written = writes.revisions.take().unwrap_or_else(unknown);
             written.iter().for_each(|(key, revision)| recorder.add(self.connector.database(), key, *revision));
             recorder.flush();
         }
@@ -273,7 +277,9 @@ fn connect_to_shard(connector: &Connector) -> Result<Client, String> {
 /// Takes a restore point in each shard, before an import that overwrites keys.
 pub fn begin_change(targets: &mut Routed<Target>) -> Result<(), TargetError> {
     for target in targets.all() {
-        target.recorder = Recorder::begin(&target.connector, Cause::Import, None)?;
+        let Some(recorder) = Recorder::begin(&target.connector, Cause::Import, None)? else { continue };
+        let replies = target.client.pipeline([vec![&b"MULTI"[..]], vec![b"EXEC"]].into_iter())?;
+        target.recorder = Some((recorder, matches!(replies[..], [_, Reply::Array(_)])));
     }
     Ok(())
 }

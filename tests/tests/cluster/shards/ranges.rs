@@ -178,8 +178,8 @@ fn partial_deletion_is_reported() {
     let (low, mut high) = (shards.low.address().to_string(), shards.high.wire());
     let (sender, deletions) = mpsc::channel::<mpsc::Sender<()>>();
     std::thread::spawn(move || {
-        // The shell's own connection, and that of the statement.
-        for mut client in listener.incoming().take(2).map(Result::unwrap) {
+        // The shell's own connection, that of its search for job queues, and that of the statement.
+        for mut client in listener.incoming().take(3).map(Result::unwrap) {
             let (mut server, sender) = (TcpStream::connect(&low).unwrap(), sender.clone());
             let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
             std::thread::spawn(move || std::io::copy(&mut from, &mut to));

@@ -124,6 +124,11 @@ const OWN: &[(Needs, &str)] = &[
     (Write, "HEXPIREAT KEY 9999999999 FIELDS 1 f, HPEXPIREAT KEY 9999999999000 FIELDS 1 f, HSETEX KEY FIELDS 1 f 1"),
     (Both, "HGETEX KEY PERSIST FIELDS 1 f, HGETDEL KEY FIELDS 1 f"),
     (ReadAll, "EXPORT FUNCTIONS"),
+    (Nothing, "RESTOREPOINT READ NOW"),
+    (NoKey, "RESTOREPOINT BEGIN DELETE, RESTOREPOINT CREATE name, RESTOREPOINT ERASE, RESTOREPOINT HELP"),
+    (Either, "RESTOREPOINT REVISION KEY"),
+    (Write, "RESTOREPOINT RECORD 1 1 0 LAST 0 KEY 0"),
+    (ReadAll, "RESTOREPOINT CHANGES, RESTOREPOINT KEYS 1 0, RESTOREPOINT QUEUES, RESTOREPOINT ROOM"),
     // Unlike in Redis, every user may check the role, as Sentinel clients do.
     (Nothing, "ROLE"),
     (Nothing, "STATEMENT BEGIN;ROLLBACK"),
@@ -196,6 +201,8 @@ const STATEMENTS: &[(Needs, &str, &str)] = &[
     (ReadAll, "checkpoint|hold", "CHECKPOINT HOLD 1"),
     (NoKey, "checkpoint|release", "CHECKPOINT RELEASE"),
     (NoKey, "compact", "COMPACT"),
+    (NoKey, "restorepoint|create", "CREATE RESTORE POINT 'name'"),
+    (NoKey, "restorepoint|erase", "ERASE RESTORE POINTS"),
     // The folder is refused, but only after the permissions are checked.
     (ReadAll, "checkpoint backup", "BACKUP TO '../outside'"),
 ];
@@ -238,7 +245,8 @@ fn requests(table: &'static [(Needs, &str)]) -> impl Iterator<Item = (Needs, &'s
 }
 
 fn statements() -> Vec<(Needs, &'static str, String)> {
-    let show = ShowTopic::ALL.map(|topic| {
+    // Every user may list the restore points.
+    let show = ShowTopic::ALL.into_iter().filter(|topic| *topic != ShowTopic::RestorePoints).map(|topic| {
         let (needs, command) = match topic {
             ShowTopic::Config => (NoKey, "config|get"),
             ShowTopic::History { .. } => (NoKey, "acl|log"),
@@ -288,7 +296,9 @@ fn walk(server: &Server, admin: &mut Wire, needs: Needs, in_transaction: bool, w
             let words: Vec<String> = words.iter().map(|word| with_key(word, key)).collect();
             let mut reply =
                 wire.call(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).escape_ascii().to_string();
-            assert_eq!(!is_denied(&reply), needs.are_met(user, key), "{user}: {words:?}: {reply}");
+            // These need only the permissions for their keys, which `powerless` has.
+            let is_open = user == "powerless" && words[0] == "RESTOREPOINT" && !matches!(needs, NoKey);
+            assert_eq!(!is_denied(&reply), is_open || needs.are_met(user, key), "{user}: {words:?}: {reply}");
             assert!(!["-SYNTAX", "-ERR wrong n", "-ERR unknown"].iter().any(|it| reply.starts_with(it)), "{reply}");
             if in_transaction {
                 reply += &wire.say("EXEC");
@@ -348,6 +358,7 @@ fn every_statement_obeys_the_rules() {
     let users: String = users.iter().map(|(name, rules)| format!("user {name} on >{name} ~* {rules}\n")).collect();
     let server = start(folder.path(), &format!("{USERS}{users}"));
     let mut admin = login(server.wire(), "admin");
+    walk(&server, &mut admin, Nothing, false, &["STATEMENT", "SHOW RESTORE POINTS"]);
     for (needs, commands, text) in statements() {
         walk(&server, &mut admin, needs, false, &["STATEMENT", "ROWS", &text]);
         let is_denied_to = |user: &str| {

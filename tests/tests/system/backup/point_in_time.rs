@@ -49,14 +49,17 @@ fn backup(server: &Server, folder: &Path, name: &str) -> PathBuf {
     folder.join(name)
 }
 
-/// Runs FLUSHALL in the middle of a batch, and returns its revision.
+/// Runs FLUSHALL in a batch with other writes, and returns its revision.
 fn flush_by_mistake(server: &Server, state: &mut State) -> u64 {
     let mut wire = server.wire();
     wire.send(&pipeline(&["SET batched yes", "FLUSHALL", "SET later yes"]));
     (0..3).for_each(|_| assert_eq!(wire.reply(), b"+OK\r\n"));
     state.insert("batched".into(), "yes".into());
     let later = revision(server, "later");
-    assert_eq!(later & 0xffff, 2, "the three commands share a batch");
+    // A restore point comes between the first two. The history does not depend on it.
+    let has_points = !wire.say("RESTOREPOINT ROOM").starts_with('-');
+    assert_eq!(later & 0xffff, if has_points { 1 } else { 2 }, "the commands share a batch");
+    wire.exchange("RESTOREPOINT ERASE", "+OK");
     later - 1
 }
 
@@ -141,7 +144,7 @@ fn flushall_is_undone_from_remote_backups() {
 
 #[test]
 fn last_checkpoint_interval_is_restorable_without_retention() {
-    let (mut server, mut state) = (Server::start(SMALL), State::new());
+    let (mut server, mut state) = (Server::start(&[SMALL, &["--restore-points", "off"]].concat()), State::new());
     load(&mut server.wire(), &mut state, 0..20, "first");
     server.wire().say("CHECKPOINT");
     let flush = flush_by_mistake(&server, &mut state);

@@ -144,6 +144,7 @@ fn unfinished_collection_never_gets_its_name() {
         let mut import = start(&listener.local_addr().unwrap().to_string(), &arguments);
         let (mut stdin, bytes) = (import.stdin.take().unwrap(), input.as_bytes());
         let (client, upstream) = (listener.accept().unwrap().0, TcpStream::connect(server.address()).unwrap());
+        super::migration::forward_next(listener, server.address().into());
         std::thread::scope(|scope| {
             scope.spawn(move || stdin.write_all(bytes).unwrap());
             scope.spawn(|| std::io::copy(&mut &upstream, &mut &client));

@@ -39,12 +39,30 @@ pub fn execute(mut wire: Wire, script: &str) {
     }
 }
 
+/// Forwards the next connection unchanged. An import that replaces keys records them on its second one.
+pub fn forward_next(listener: TcpListener, to: String) {
+    std::thread::spawn(move || {
+        let Ok((client, upstream)) = listener.accept().and_then(|(it, _)| Ok((it, TcpStream::connect(to)?))) else {
+            return;
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| std::io::copy(&mut &upstream, &mut &client));
+            drop(std::io::copy(&mut &client, &mut &upstream));
+            drop(upstream.shutdown(Shutdown::Both));
+        });
+    });
+}
+
 /// Forwards one connection. Runs `hook` before the `nth` request named `command`, and goes on if it returns true.
 pub fn relay(to: &str, command: &str, mut nth: usize, hook: impl Fn() -> bool + Send + 'static) -> String {
     let (listener, mut upstream) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpStream::connect(to).unwrap());
     let (address, marker) = (listener.local_addr().unwrap().to_string(), format!("\n{command}\r"));
+    let (to, records) = (to.to_string(), command == "SET");
     std::thread::spawn(move || {
         let (mut client, mut buffer) = (listener.accept().unwrap().0, vec![0; 1 << 16]);
+        if records {
+            forward_next(listener.try_clone().unwrap(), to);
+        }
         let (mut replies, mut back) = (upstream.try_clone().unwrap(), client.try_clone().unwrap());
         std::thread::spawn(move || std::io::copy(&mut replies, &mut back));
         while let Ok(len @ 1..) = client.read(&mut buffer) {

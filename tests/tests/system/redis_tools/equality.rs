@@ -385,7 +385,7 @@ fn every_shared_command_is_compared() {
         ["create", "read", "update", "delete", "statement", "checkpoint", "replica", "upgrade", "delex", "cluster"];
     let left_out = [
         &left_out[..],
-        &["delifeq", "asking"],
+        &["delifeq", "asking", "restorepoint"],
         // Other tests compare these with a newer Redis.
         &["hexpire", "hpexpire", "hexpireat", "hpexpireat", "httl", "hpttl", "hexpiretime", "hpexpiretime"],
         &["hpersist", "hgetdel", "hgetex", "hsetex", "dump", "restore", "fcall", "fcall_ro", "function"],

@@ -43,8 +43,6 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How often a statement is sent again while its shard has no leader, and the pause before each time.
 const MAX_RETRIES: usize = 30;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// No key has this revision, so an undo takes one that is recorded with it for a later write.
-const UNKNOWN_REVISION: u64 = 1;
 /// The most keys that are remembered for a message.
 const MAX_NAMED: usize = 16;
 
@@ -344,7 +342,7 @@ impl Sender<'_> {
     }
 
     /// Records the outcome of a statement, after sending it again if it has none yet and nothing has stopped the run.
-    /// Unless the key is certainly unchanged, returns the number in the reply, 0 for none, or `UNKNOWN_REVISION`.
+    /// Unless the key is certainly unchanged, returns the number in the reply, 0 for none, or [`Recorder::UNKNOWN`].
     fn settle(
         &mut self,
         key: &[u8],
@@ -398,7 +396,7 @@ impl Sender<'_> {
         if is_uncertain {
             self.report.uncertain.add(key);
         }
-        is_uncertain.then_some(UNKNOWN_REVISION)
+        is_uncertain.then_some(Recorder::UNKNOWN)
     }
 }
 

@@ -13,7 +13,7 @@ fn errors_show_problem_position_and_hint() {
     let cases = [
         (
             "DELTE 'user:1'",
-            "expected CREATE, READ, COUNT, UPDATE, UPSERT, DELETE, INCREMENT, BEGIN, COMMIT, ROLLBACK, CHECKPOINT, EXPLAIN, SHOW, COMPACT or BACKUP, but found DELTE
+            "expected CREATE, READ, COUNT, UPDATE, UPSERT, DELETE, INCREMENT, BEGIN, COMMIT, ROLLBACK, CHECKPOINT, EXPLAIN, SHOW, COMPACT, ERASE or BACKUP, but found DELTE
 LINE 1: DELTE 'user:1'
         ^
 hint: did you mean DELETE?",
@@ -124,7 +124,7 @@ LINE 1: INCREMENT 'k' BY 9223372036854775808
         ),
         (
             "SHOW SEGMENT",
-            "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RESTORABLE, RECOVERY, CONFIG, SLOWLOG, \
+            "expected STATUS, REPLICAS, ALARMS, SEGMENTS, CHECKPOINTS, RESTORABLE, RESTORE, RECOVERY, CONFIG, SLOWLOG, \
              SCRIPTS, QUEUES or HISTORY, \
              but found SEGMENT
 LINE 1: SHOW SEGMENT
@@ -157,7 +157,7 @@ LINE 1: BACKUP TO ''
         ),
         (
             "SELECT 1",
-            "expected CREATE, READ, COUNT, UPDATE, UPSERT, DELETE, INCREMENT, BEGIN, COMMIT, ROLLBACK, CHECKPOINT, EXPLAIN, SHOW, COMPACT or BACKUP, but found SELECT
+            "expected CREATE, READ, COUNT, UPDATE, UPSERT, DELETE, INCREMENT, BEGIN, COMMIT, ROLLBACK, CHECKPOINT, EXPLAIN, SHOW, COMPACT, ERASE or BACKUP, but found SELECT
 LINE 1: SELECT 1
         ^
 hint: did you mean READ?",

@@ -12,6 +12,7 @@
 //! | `testing` | Test support and fuzz targets (feature `testing`) |
 //! | [`engine`] | The parts of an open data directory and their lock order; startup; restore |
 //! | `maintenance` | Compaction, the expiry scan and the removal of obsolete files |
+//! | [`eviction`] | The size of the cache, and the choice of the keys to evict |
 //! | [`backup`] | Backups, the archive for point-in-time restore, and verification |
 //! | `checkpoint` | Writing, retaining, receiving and installing checkpoints |
 //! | `pacing` | Storage debt, reserves of free space and writeback |
@@ -54,6 +55,7 @@ mod checkpoint;
 pub mod directory;
 pub mod engine;
 pub mod env;
+pub mod eviction;
 mod files;
 mod maintenance;
 mod pacing;

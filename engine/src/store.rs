@@ -103,6 +103,8 @@ pub struct Store {
     tombstone_horizon: AtomicU64,
     /// Expired keys removed since the start.
     expired: AtomicU64,
+    /// Keys evicted since the start.
+    evicted: AtomicU64,
     /// The units of work of the commands on collections since the start.
     collection_work: AtomicU64,
 }
@@ -137,6 +139,7 @@ impl Store {
             settings: AtomicSettings::new(manifest.settings.clone()),
             ahead: AtomicU64::new(0),
             expired: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
             collection_work: AtomicU64::new(0),
             is_adopting: AtomicBool::new(false),
             tombstone_horizon: AtomicU64::new(manifest.instance.get()),
@@ -199,9 +202,12 @@ impl Store {
     /// Panics unless their version is [recorded](crate::engine::Engine::record_version) (U2).
     pub fn set_settings(&self, settings: Settings) {
         assert!(settings.version <= self.data.decided_version(), "U2: FORMAT has a version before the state has it");
-        let ownership = Arc::clone(&settings.ownership);
-        if self.settings.replace(settings).ownership != ownership {
+        let old = self.settings.replace(settings.clone());
+        if old.ownership != settings.ownership {
             self.changes.record_ownership();
+        }
+        if old.cache != settings.cache {
+            self.changes.record_cache_setting();
         }
     }
 

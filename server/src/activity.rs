@@ -4,6 +4,7 @@
 //! IO threads record here on the request path, so a fast request touches nothing that another thread writes.
 
 pub(crate) mod blocking;
+pub(crate) mod cache;
 pub(crate) mod clients;
 pub(crate) mod counters;
 pub(crate) mod feed;

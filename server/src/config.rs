@@ -14,6 +14,7 @@ pub use shard_map::{Shard, ShardMap, ShardMapError};
 
 use crate::net::peer_tls::PeerCertificate;
 use crate::net::tls::Certificate;
+use skink_engine::command::cache::Cache;
 use skink_engine::engine::EngineOptions;
 use skink_replication::runtime::ReplicaOptions;
 use skink_replication::types::address::Endpoint;
@@ -158,6 +159,8 @@ pub struct ServerConfig {
     /// The lists whose popped elements return unless they are confirmed, besides the job queues that are recognized.
     /// Without any pattern, redelivery is off.
     pub redeliver: Vec<QueuePattern>,
+    /// The keys that this server asks the cluster to evict, and their limit.
+    pub cache: Option<Arc<Cache>>,
     /// The file of users. Without it, only local clients are accepted, and they may do everything without a password.
     pub users: Option<UserFile>,
     /// Enables TLS, which is then optional for local clients and required for remote ones.
@@ -192,6 +195,7 @@ impl ServerConfig {
             io_threads: 0,
             max_connections: 10_000,
             redeliver: QueuePattern::defaults(),
+            cache: None,
             users: None,
             certificate: None,
             client_ca: None,

@@ -79,6 +79,9 @@ pub(crate) fn check_command(
     payloads::check(server, plan, shape, payload_work)?;
     resources::check_range_count(plan)?;
     resources::check_clock(server, plan)?;
+    if server.broker.cache.is_on() {
+        server.broker.cache.note_use(plan, server.replica.released());
+    }
     resources::count_receivers(server, plan, shape)
 }
 
@@ -110,6 +113,7 @@ impl Sender<'_> {
         self.wait_for_shutdown()?;
         self.wait_for_message_routing(plan)?;
         self.wait_for_ordered_time(plan)?;
+        self.wait_for_eviction(plan)?;
         if let Some(write) = self.admit_small_write(plan) {
             return Ok(Grant::Credit(write));
         }

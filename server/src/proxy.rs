@@ -16,6 +16,7 @@
 mod active_connections;
 pub(crate) mod barrier;
 pub(crate) mod errors;
+pub(crate) mod job_keys;
 pub(crate) mod mass_changes;
 mod overlap;
 mod quota;

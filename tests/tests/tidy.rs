@@ -18,11 +18,11 @@ struct Crate {
 }
 
 const CRATES: [Crate; 7] = [
-    Crate { folder: "engine/commands", below: &[], max_lines: 18_100, nested: &["command/*"] },
+    Crate { folder: "engine/commands", below: &[], max_lines: 18_700, nested: &["command/*"] },
     Crate {
         folder: "engine",
         below: &["commands"],
-        max_lines: 20_200,
+        max_lines: 20_500,
         nested: &[
             "backup/archive",
             "backup/verify",
@@ -53,11 +53,11 @@ const CRATES: [Crate; 7] = [
             "types/*",
         ],
     },
-    Crate { folder: "server/protocol", below: &["commands"], max_lines: 8_800, nested: &[] },
+    Crate { folder: "server/protocol", below: &["commands"], max_lines: 8_900, nested: &[] },
     Crate {
         folder: "server",
         below: &["commands", "engine", "replication", "protocol"],
-        max_lines: 26_100,
+        max_lines: 26_500,
         nested: &["connection/*", "context/reconfigure", "util/*"],
     },
     Crate {
@@ -69,7 +69,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "shell",
         below: &["commands", "engine", "replication", "protocol", "server", "tools"],
-        max_lines: 4_800,
+        max_lines: 4_900,
         nested: &["commands/*", "config/*", "process/*"],
     },
 ];

@@ -26,6 +26,7 @@
 //! [`ClusterVersion`](crate::version::ClusterVersion) that is not released yet.
 
 mod action;
+pub mod cache;
 mod cost;
 mod description;
 mod encoding;

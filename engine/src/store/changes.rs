@@ -1,13 +1,15 @@
-//! The change feed: tells its readers which keys may have changed. It serves them in three independent ways:
+//! The change feed: tells its readers which keys may have changed. It serves them in four independent ways:
 //!
 //! - One reader names keys with `watch`, and waits for their changes with `poll_changed`.
 //! - One reader turns on a list of all changes with `set_logging`, and empties it with `take_log`.
 //! - Each move of slots collects the changed keys of those slots with `watch_slots`.
+//! - One reader collects the changed keys of the cache with `watch_cache`.
 //!
 //! It reports effects, so a write that changes nothing, such as a pop from an empty list, wakes nobody.
 //!
 //! It also wakes the tasks that wait for a change of the *ownership*: which slots this shard owns or is moving.
 
+use crate::command::cache::CacheKeys;
 use crate::command::family::migration::ChangedKeys;
 use crate::key::slot::{Slot, SlotSet};
 use crate::key::{KeyBuf, Space};
@@ -61,6 +63,16 @@ struct State {
     slot_changes: BTreeMap<u64, SlotChanges>,
     /// Those who wait for the next change of the ownership.
     ownership_readers: Vec<Waker>,
+    cache: Option<CacheChanges>,
+    cache_reader: Option<Waker>,
+}
+
+/// The keys of the cache that have changed.
+struct CacheChanges {
+    keys: CacheKeys,
+    /// `None` if any may have changed.
+    changed: Option<Vec<KeyBuf>>,
+    len: usize,
 }
 
 /// The keys of some slots that have changed.
@@ -121,7 +133,7 @@ impl Drop for SlotWatch {
 
 impl State {
     fn is_active(&self) -> bool {
-        !self.watched.is_empty() || self.log.is_some() || !self.slot_changes.is_empty()
+        !self.watched.is_empty() || self.log.is_some() || !self.slot_changes.is_empty() || self.cache.is_some()
     }
 
     fn invalidate_readers(&mut self) {
@@ -208,6 +220,34 @@ impl ChangeFeed {
         SlotWatch { feed: Arc::clone(self), number }
     }
 
+    /// Starts collecting the changes to the keys of a cache, or with `None`, stops that.
+    pub fn watch_cache(&self, keys: Option<CacheKeys>) {
+        let mut state = self.state.lock();
+        state.cache = keys.map(|keys| CacheChanges { keys, changed: Some(Vec::new()), len: 0 });
+        self.is_active.store(state.is_active(), Ordering::Relaxed);
+    }
+
+    /// Takes the keys of the cache that have changed since the last call. Returns `None` if they are unknown.
+    pub(crate) fn take_cache_changes(&self) -> Option<Vec<KeyBuf>> {
+        let mut state = self.state.lock();
+        let cache = state.cache.as_mut()?;
+        cache.len = 0;
+        cache.changed.replace(Vec::new())
+    }
+
+    /// Completes once keys of the cache have changed. A change of its setting only wakes the task.
+    pub fn poll_cache(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        state.cache_reader = Some(cx.waker().clone());
+        let has_changes =
+            state.cache.as_ref().is_some_and(|it| it.changed.as_ref().is_none_or(|keys| !keys.is_empty()));
+        if has_changes { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    pub(super) fn record_cache_setting(&self) {
+        self.state.lock().cache_reader.take().into_iter().for_each(Waker::wake);
+    }
+
     /// Wakes a task at the next change of the ownership. Read the ownership after this call.
     pub fn wake_at_ownership_change(&self, cx: &Context<'_>) {
         let readers = &mut self.state.lock().ownership_readers;
@@ -235,6 +275,12 @@ impl ChangeFeed {
         let state = &mut *self.state.lock();
         state.log(Some((&key.name, revision)));
         state.slot_changes.values_mut().for_each(|changes| changes.record(&key.name, revision.instance()));
+        if let Some(cache) = state.cache.as_mut().filter(|cache| cache.keys.contains(key.as_key())) {
+            cache.len += key.name.len() + CHANGE_OVERHEAD;
+            cache.changed.take_if(|_| cache.len > MAX_LOG_LEN);
+            cache.changed.iter_mut().for_each(|changed| changed.push(key.as_key().to_buf()));
+            state.cache_reader.take().into_iter().for_each(Waker::wake);
+        }
         if let Some(key) = state.watched.get(key) {
             state.changed.insert(key.clone());
             state.reader.take().into_iter().for_each(Waker::wake);
@@ -245,6 +291,7 @@ impl ChangeFeed {
     pub fn record_all(&self) {
         let mut state = self.state.lock();
         state.slot_changes.values_mut().for_each(|changes| changes.unlisted_until = Some(Instance::MAX));
+        state.cache.iter_mut().for_each(|cache| cache.changed = None);
         state.invalidate_readers();
     }
 

@@ -104,9 +104,12 @@ impl Store {
             return self.execute_large_call(apply, context);
         }
         let result = self.evaluate_and_apply(plan, context, evaluate_locally);
-        if let (Action::Keyspace(KeyspaceCommand::Sweep { .. }), Ok(Reply::Integer(count))) = (&command.action, &result)
-        {
-            self.expired.fetch_add(count.unsigned_abs(), Ordering::Relaxed);
+        if let (Action::Keyspace(command), Ok(Reply::Integer(count))) = (&command.action, &result) {
+            match command {
+                KeyspaceCommand::Sweep { .. } => _ = self.expired.fetch_add(count.unsigned_abs(), Ordering::Relaxed),
+                KeyspaceCommand::Evict { .. } => _ = self.evicted.fetch_add(count.unsigned_abs(), Ordering::Relaxed),
+                _ => {}
+            }
         }
         if matches!(result, Ok(Reply::Failed(CommandError::OutOfMemory(_)))) && !plan.is_read_only() {
             // An ordered write cannot be refused (E2), but it need not run beside other large ones.
@@ -281,6 +284,11 @@ impl Store {
     /// Returns the number of expired keys removed since the start.
     pub fn expired_count(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of keys evicted since the start.
+    pub fn evicted_count(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
     }
 
     /// Announces that a command of `instance` is about to execute out of order. [Blind](Plan::is_blind) writes of

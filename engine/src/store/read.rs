@@ -6,10 +6,14 @@
 use super::Store;
 use super::scan::Scanning;
 use super::snapshot::DirtyTrees;
-use crate::command::{Command, Head, MAX_WRITTEN_LEN, Plan, ReadTime, Reply, Size, Stored, read_local};
+use crate::command::{
+    Command, Head, MAX_WRITTEN_LEN, Order, Plan, Range, ReadTime, Reply, Size, Stored, Walk, read_local,
+};
 use crate::error::Fault;
-use crate::key::{Key, KeyHash, ValueType};
+use crate::key::{Key, KeyHash, Space, ValueType};
 use crate::position::Revision;
+use crate::segment::Reading;
+use bytes::Bytes;
 use std::time::Duration;
 
 /// An estimate waits this long for a resident tree, and otherwise uses the stored head.
@@ -143,6 +147,45 @@ impl Store {
         let Some(Head { tree, elements, data_len, .. }) = stored.collection() else { return size };
         let longest_leaf = tree.map_or(0, |tree| self.long_nodes.longest(tree)).into();
         Size { elements, data_len, longest_leaf, ..size }
+    }
+
+    /// Returns the revision and the [size](Stored::size) of a key, even if it has expired. It reads no string's value,
+    /// and writes no tree back.
+    pub(crate) fn weigh(&self, key: Key<'_>) -> Result<Option<(Revision, u64)>, Fault> {
+        let (hash, weigh) = (self.hash(key), |stored: Stored<'_>| (stored.revision, stored.size(key.name)));
+        if self.resident_trees.may_be_dirty(hash)
+            && let Some(resident) = self.resident_trees.lock(hash).find(hash, key).filter(|it| it.is_dirty())
+        {
+            return Ok(Some(resident.tree.borrow().with_head(weigh)));
+        }
+        let guard = self.lock_segment_of(hash)?;
+        Ok(guard.installed().stored_unless(hash, key, |record| record.head.value_type == ValueType::String)?.map(weigh))
+    }
+
+    /// Visits up to `limit` of a segment's records in a range, in key order, each with its revision unless it is a
+    /// tombstone. Holds no lock meanwhile. Returns the last name if others may follow.
+    pub(crate) fn list(
+        &self,
+        segment: usize,
+        (space, range): (Space, &Range),
+        limit: usize,
+        mut visit: impl FnMut(Key<'_>, Option<Revision>) -> Result<Walk, Fault>,
+    ) -> Result<Option<Bytes>, Fault> {
+        let mut guard = self.lock_segment(segment)?;
+        let installed = guard.installed_mut();
+        installed.sort()?;
+        installed.show();
+        let (pointers, file) = (installed.range_pointers(space, range, Order::Ascending, limit)?, installed.share());
+        drop(guard);
+        let Some(file) = file else { return Ok(None) };
+        pointers.iter().for_each(|pointer| Reading::Heads.prepare(&file, *pointer));
+        for (count, pointer) in (1..).zip(pointers) {
+            let record = file.follow(pointer)?;
+            if visit(record.key, record.stored_unverified().map(|it| it.revision))? == Walk::Stop || count == limit {
+                return Ok(Some(Bytes::copy_from_slice(record.key.name)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the revision of a key's newest version, even if it is expired or a tombstone. Returns `None` if there is

@@ -28,6 +28,7 @@ mod tests;
 
 pub(crate) use survey::MAX_NOTE_BYTES;
 
+use super::cache::CacheUse;
 use super::health::{Health, HealthReports};
 use super::reports::Reports;
 use crate::redis::{Shape, SubscriptionKind};
@@ -142,6 +143,8 @@ pub(crate) struct Broker {
     pub(crate) horizon: HorizonTracker,
     /// What each replica last reported of its disk, memory and load, in a *note*: a message outside the log.
     pub(crate) reports: Reports,
+    /// The use of the cache, which includes the reads that other replicas report in notes.
+    pub(crate) cache: CacheUse,
 }
 
 impl Broker {
@@ -172,6 +175,7 @@ impl Broker {
             has_subscribed,
             horizon,
             reports: Reports::default(),
+            cache: CacheUse::default(),
         });
         let (listener, weak_store) = (Arc::clone(&broker), Arc::downgrade(store));
         replica.listen(move |notice| match notice {

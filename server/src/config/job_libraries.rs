@@ -1,5 +1,5 @@
 //! The job libraries that applications use, such as Sidekiq and Celery: how each fetches its jobs, and where it keeps
-//! its queues. Redelivery and `SHOW QUEUES` both follow this table. `docs/reference/redelivery.md` and
+//! its queues. Redelivery, eviction and `SHOW QUEUES` follow this table. `docs/reference/redelivery.md` and
 //! `docs/reference/statements.md` describe it for users.
 //!
 //! The jobs in a list have one of three forms, which a `Keep` recognizes: Sidekiq and Resque store *calls*, RQ stores
@@ -27,6 +27,8 @@ pub(crate) struct Library {
     pub(crate) prefix: &'static str,
     /// How the keys begin that reveal its queues with the usual prefixes. These are searched in any database.
     pub(crate) usual_keys: &'static [&'static str],
+    /// Globs for all its keys after the prefix, separated by spaces. Those of a marked queue begin with its name instead.
+    pub(crate) keys: &'static str,
     /// The figures of each queue.
     pub(crate) counts: Counts,
     /// The figures that the library keeps only for all its queues together.
@@ -125,6 +127,8 @@ const BULLMQ: Library = Library {
 const SIDEKIQ: Library = Library {
     layout: Layout::Calls,
     usual_keys: &["queues", "schedule", "retry", "dead"],
+    keys: "queue:* queues schedule retry dead processes profiles stat:processed* stat:failed* j|* h|* \
+           it-????????????????????????",
     shared: Counts {
         waiting: &[],
         delayed: &[SortedSet("schedule"), SortedSet("retry")],
@@ -138,6 +142,7 @@ const SIDEKIQ: Library = Library {
 const CELERY: Library = Library {
     layout: Layout::Messages,
     usual_keys: &[BINDINGS],
+    keys: "celery* *celery-task*-meta-* *chord-unlock-* *_kombu.binding.* *unacked *unacked_index *unacked_mutex",
     shared: Counts { active: &[Hash("unacked")], ..UNKNOWN },
     ..unmarked("Celery", &["celery*"])
 };
@@ -147,6 +152,8 @@ const RQ: Library = Library {
     side: Side::Left,
     prefix: RQ_PREFIX,
     usual_keys: &["rq:queues"],
+    keys: "queue:* queues job:* results:* wip:* finished:* failed:* scheduled:* deferred:* ready:* canceled:* \
+           worker:* workers* execution:* executions:* group:* groups scheduler* clean_registries:*",
     counts: Counts {
         waiting: &[PoppedLists],
         delayed: &[SortedSet("scheduled:*"), SortedSet("deferred:*"), SortedSet("ready:*")],
@@ -162,6 +169,8 @@ const RESQUE: Library = Library {
     side: Side::Left,
     prefix: "resque:",
     usual_keys: &["resque:queues"],
+    keys: "queue:* queues failed *_failed worker:* workers* stat:* delayed* timestamps:* schedules* \
+           persistent_schedules",
     shared: Counts { failed: &[List("failed")], ..UNKNOWN },
     ..unmarked("Resque", &["resque*:queue:*"])
 };
@@ -173,11 +182,14 @@ pub(crate) static LIBRARIES: [Library; 11] = [
     CELERY,
     RQ,
     RESQUE,
-    unmarked("Huey", &["huey.redis.*"]),
-    unmarked("Django Q", &["django_q:*:q"]),
-    unmarked("Taskiq", &["taskiq"]),
-    unmarked("Machinery", &["machinery_tasks"]),
-    unmarked("Yii", &["queue.waiting"]),
+    Library { keys: "huey.*", ..unmarked("Huey", &["huey.redis.*"]) },
+    Library { keys: "django_q:*", ..unmarked("Django Q", &["django_q:*:q"]) },
+    Library { keys: "taskiq*", ..unmarked("Taskiq", &["taskiq"]) },
+    Library {
+        keys: "machinery_tasks delayed_tasks task_????????-????-* group_????????-????-*",
+        ..unmarked("Machinery", &["machinery_tasks"])
+    },
+    Library { keys: "queue.*", ..unmarked("Yii", &["queue.waiting"]) },
     // The remaining lists that `--redeliver` names.
     unmarked("other", &[]),
 ];
@@ -190,6 +202,7 @@ const fn unmarked(name: &'static str, patterns: &'static [&'static str]) -> Libr
         patterns,
         prefix: "",
         usual_keys: &[],
+        keys: "",
         counts: Counts { waiting: &[PoppedLists], ..UNKNOWN },
         shared: UNKNOWN,
         oldest: None,

@@ -4,14 +4,15 @@
 pub(super) mod budget;
 pub(crate) mod deliveries;
 pub(crate) mod drain;
+pub(crate) mod eviction;
 
 use crate::activity::counters::ThreadCounters;
 use crate::context::ServerContext;
-use crate::proxy::Proxy;
+use crate::proxy::{Mailbox, Proxy, Submission};
 use budget::Budget;
 use deliveries::Deliveries;
 use drain::Drain;
-use skink_engine::command::{Command, Plan};
+use skink_engine::command::{Command, Plan, Reply};
 use skink_replication::batch::Refusal;
 use skink_replication::runtime::RequestClock;
 use std::rc::Rc;
@@ -51,6 +52,16 @@ impl ThreadContext {
 
     pub(super) fn plan(&self, command: Command) -> Plan {
         self.server.replica.engine().store().plan(command)
+    }
+
+    /// Executes writes in order. A write that is refused or uncertain has no reply.
+    async fn execute(&self, writes: impl Iterator<Item = Submission>) -> Vec<Option<Reply>> {
+        let mailbox = Rc::<Mailbox>::default();
+        let mut replies: Vec<_> = writes.map(|write| self.proxy.submit(write, &mailbox)).map(|()| None).collect();
+        for reply in &mut replies {
+            *reply = mailbox.next_reply().await.ok();
+        }
+        replies
     }
 
     /// Counts a refusal as this server's failure, unless the write was only too large for a disk with space. A worker

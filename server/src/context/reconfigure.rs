@@ -135,8 +135,9 @@ pub(crate) fn valid_pairs(server: &ServerContext, pairs: &[(Bytes, Bytes)]) -> S
 fn advice(name: &str) -> String {
     let flag = match name {
         "appendfsync" | "appendonly" | "save" => return "it cannot change: every write is durable".into(),
-        "databases" | "maxmemory" | "maxmemory-policy" => {
-            return "it cannot change: Skink lacks this feature of Redis".into();
+        "databases" => return "it cannot change: Skink lacks this feature of Redis".into(),
+        "maxmemory" | "maxmemory-policy" => {
+            return "it cannot change: to evict keys, restart with --cache and --cache-limit".into();
         }
         "segments" => return "it is fixed when the data directory is created, by --segments".into(),
         "log.file_bytes" => return "it is fixed when the data directory is created, by --log-file-mb".into(),

@@ -134,6 +134,11 @@ impl Sender<'_> {
         wait_if(self.server.broker.is_busy() && publishes(), Wait::MessageRouting)
     }
 
+    #[inline]
+    pub(super) fn wait_for_eviction(&self, plan: &Plan) -> Result<(), Wait> {
+        wait_if(self.server.broker.cache.is_on() && !self.server.broker.cache.admits(plan), Wait::Eviction)
+    }
+
     /// The check of the clock cannot be trusted until this replica has seen the time of every acknowledged batch.
     #[inline]
     pub(super) fn wait_for_ordered_time(&self, plan: &Plan) -> Result<(), Wait> {

@@ -50,6 +50,8 @@ pub(crate) enum Wait {
     Shutdown,
     /// The routing of earlier messages to their subscribers.
     MessageRouting,
+    /// Evictions, because the cache has grown too far beyond its limit.
+    Eviction,
     /// The time of every acknowledged batch.
     OrderedTime,
     /// The disk space or the memory that writes in flight hold, or that a compaction is about to free.

@@ -132,6 +132,9 @@ pub(crate) fn settings(server: &ServerContext) -> Vec<(&'static str, String)> {
         ("segments", shape.segments.to_string()),
         ("workers", config.replica.workers.to_string()),
     ];
+    let cache = server.replica.engine().store().settings().cache.current().cloned();
+    all.push(("cache", Vec::from_iter(cache.iter().flat_map(|it| &it.patterns).map(ToString::to_string)).join(",")));
+    all.push(("cache_limit", cache.map_or(0, |cache| cache.limit).to_string()));
     all.extend(reconfigure::settings(server));
     all.extend(cluster::settings(config));
     let status = server.replica.status();

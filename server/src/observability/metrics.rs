@@ -229,6 +229,10 @@ fn state(page: &mut Page, server: &ServerContext) -> fmt::Result {
     let store = engine.store();
     page.gauge("skink_keys", "Keys, including expired keys not yet removed.", store.key_count())?;
     page.counter("skink_expired_keys", "Expired keys removed.", store.expired_count())?;
+    page.counter("skink_evicted_keys", "Keys evicted from the cache.", store.evicted_count())?;
+    let (cache_bytes, cache_limit) = server.broker.cache.size();
+    page.gauge("skink_cache_bytes", "Estimated bytes of the keys that may be evicted.", cache_bytes)?;
+    page.gauge("skink_cache_limit_bytes", "The limit on those bytes, or 0 without a cache.", cache_limit)?;
     page.gauge("skink_live_bytes", "Bytes of live records.", store.live_bytes())?;
     page.gauge(
         "skink_unwritten_bytes",

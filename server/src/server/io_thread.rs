@@ -9,7 +9,7 @@ use crate::config::SentinelAuth;
 use crate::config::timeouts::{ANSWERING_TIME, BLOCKING_TASKS_TIMEOUT, ENDING_TIME, FINISHING_TIME};
 use crate::connection::sentinel::SentinelConnection;
 use crate::connection::thread::drain::Stage;
-use crate::connection::thread::{ThreadContext, deliveries};
+use crate::connection::thread::{ThreadContext, deliveries, eviction};
 use crate::connection::{Connection, moves};
 use crate::context::ServerContext;
 use crate::discovery::failover::{Failover, cut_off_refusal, cut_off_uncertainty};
@@ -102,6 +102,7 @@ pub fn run(
         let confirmations = tokio::task::spawn_local(deliveries::confirm(Rc::clone(&context)));
         if is_first {
             tokio::task::spawn_local(deliveries::return_overdue(Rc::clone(&context)));
+            tokio::task::spawn_local(eviction::run(Rc::clone(&context)));
             tokio::task::spawn_local(moves::run(Rc::clone(&context)));
         }
         while let Some(Accepted { socket, slot, sentinel }) = sockets.recv().await {

@@ -7,6 +7,7 @@
 //!
 //! One struct defines each setting's flag, its name in the file and its valid range.
 
+mod cache;
 mod check;
 mod file;
 mod sentinel;
@@ -17,6 +18,7 @@ mod tests;
 
 pub use check::{Checked, SettingsError};
 
+use cache::CacheLimit;
 use clap::{Args, ValueEnum};
 use sentinel::{SentinelAuth, SentinelName};
 use serde::Deserialize;
@@ -133,6 +135,13 @@ pub struct Settings {
     /// names in those libraries, Huey, Django Q, Taskiq, Machinery and Yii]
     #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
     pub redeliver: Option<Vec<String>>,
+    /// Keys that may be evicted, least recently used first; dbN=PATTERN names them in one database; the keys of job
+    /// libraries always stay [default: none]
+    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
+    pub cache: Option<Vec<String>>,
+    /// Most that the keys of --cache may take together, such as 500mb or 20gb; required with it
+    #[arg(long, value_name = "SIZE")]
+    pub cache_limit: Option<CacheLimit>,
     /// Take a checkpoint after this many seconds, if there were writes [default: 300]
     #[arg(long, value_name = "N")]
     pub checkpoint_seconds: Option<Bounded<1, { u32::MAX }>>,
@@ -335,6 +344,8 @@ impl Settings {
             recovery_rate_mb,
             script_timeout_ms,
             redeliver,
+            cache,
+            cache_limit,
             checkpoint_seconds,
             retention,
             restore_points,
@@ -376,6 +387,8 @@ impl Settings {
             script_timeout_ms: script_timeout_ms.or(other.script_timeout_ms),
             recovery_rate_mb: recovery_rate_mb.or(other.recovery_rate_mb),
             redeliver: redeliver.or(other.redeliver),
+            cache: cache.or(other.cache),
+            cache_limit: cache_limit.or(other.cache_limit),
             checkpoint_seconds: checkpoint_seconds.or(other.checkpoint_seconds),
             retention: retention.or(other.retention),
             restore_points: restore_points.or(other.restore_points),

@@ -9,6 +9,7 @@
 mod abilities;
 mod assessment;
 mod audit;
+mod cache_advice;
 mod digest;
 mod dumped;
 pub(crate) mod filter;

@@ -5,6 +5,7 @@ pub mod caches;
 mod cluster_clients;
 mod cluster_failover;
 mod cluster_moves;
+mod eviction;
 #[path = "../../../docs/examples/connect.rs"]
 mod example;
 mod frameworks;

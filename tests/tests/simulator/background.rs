@@ -85,7 +85,12 @@ impl World {
         let life = self.machines[at].life;
         let pause = self.random.timing.between(10 * MS, 60 * MS);
         self.plan_in(pause, Next::Maintain { at, life });
-        match self.machines[at].finish_rebuild().and_then(|()| self.try_maintain(at)).and_then(|()| self.reap(at)) {
+        match self.machines[at]
+            .finish_rebuild()
+            .and_then(|()| self.try_maintain(at))
+            .and_then(|()| self.reap(at))
+            .and_then(|()| self.evict(at))
+        {
             Err(fault @ Fault::Corrupt { .. }) if self.plan.damages_segments => {
                 if let Some(process) = &mut self.machines[at].process {
                     process.node.on_corruption(fault);

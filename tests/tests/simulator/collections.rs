@@ -17,7 +17,7 @@ use skink_engine::command::{
 };
 use skink_engine::key::{KeyBuf, ValueType};
 use skink_engine::testing::model::Model;
-use skink_engine::testing::strategies::{collection_commands, databases, row_command};
+use skink_engine::testing::strategies::{collection_commands, databases, row_command, version_10};
 
 thread_local! {
     static FAMILIES: Vec<BoxedStrategy<Command>> = collection_commands();
@@ -44,7 +44,11 @@ pub fn request(random: &mut Random, known: &Model, number: u64) -> Request {
         let command = family.new_tree(&mut runner).unwrap().current();
         // Keep commands on all keys rare, because nothing can overtake them during a recovery.
         if command.footprint(&mut |_, _| ()) == Footprint::Keys || random.percent(2) {
-            let command = as_waiting_poll(random, command);
+            let mut command = as_waiting_poll(random, command);
+            // A probe's reply depends on the clock of the replica that reads.
+            if number.is_multiple_of(3) && !command.is_read_only() {
+                command = version_10::relative(command, random.below(1 << 30) as u32);
+            }
             break on_key(random, known, command);
         }
     };
@@ -108,6 +112,9 @@ fn on_key(random: &mut Random, known: &Model, command: Command) -> Command {
         8 => {
             let entries = [key, "other".into()].map(|key| (key, "text".into())).into();
             StringCommand::PutMany { entries, only_if_none_exists: false }.into()
+        }
+        9 if let Some(record) = known.entries().get(&first) => {
+            KeyspaceCommand::Evict { key, revision: record.revision }.into()
         }
         _ => command.action,
     };

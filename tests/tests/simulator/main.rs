@@ -25,6 +25,7 @@ mod computing_commands;
 mod deliveries;
 mod disk_errors;
 mod disk_log;
+mod eviction;
 mod faults;
 mod health;
 mod history;

@@ -10,6 +10,7 @@ use skink_engine::command::restore_point::PointNote;
 use skink_engine::command::{Command, Notifications};
 use skink_engine::engine::{CheckedIncoming, CheckpointInfo, Cut, Engine, ExpiryCursor, Incoming, OrphanCursor};
 use skink_engine::error::Fault;
+use skink_engine::eviction::Evictor;
 use skink_engine::position::{Instance, LogPosition};
 use skink_engine::wal::{CompletedWrite, PendingWrite, WatermarkWriter};
 use skink_replication::batch::BatchEncoder;
@@ -119,6 +120,7 @@ pub struct Process {
     pub jobs: VecDeque<Job>,
     /// The cursor for the next scan for expired keys.
     pub sweep_cursor: ExpiryCursor,
+    pub evictor: Option<Evictor>,
     pub cache: Cache,
     pub orphan_cursor: OrphanCursor,
     /// Earlier commands of the reaper, which it will propose late or again.
@@ -168,6 +170,7 @@ impl Process {
             admission: None,
             jobs: VecDeque::new(),
             sweep_cursor: ExpiryCursor::default(),
+            evictor: None,
             cache: Cache::default(),
             orphan_cursor: OrphanCursor::default(),
             late_reaps: Vec::new(),

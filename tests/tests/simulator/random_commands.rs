@@ -12,7 +12,7 @@ use skink_engine::command::{
 };
 use skink_engine::key::{KeyBuf, Space};
 use skink_engine::testing::model::Model;
-use skink_engine::testing::strategies::databases;
+use skink_engine::testing::strategies::{databases, version_10};
 
 pub const PREFIX: &str = "assorted/";
 const KEYS: u64 = 6;
@@ -47,7 +47,12 @@ impl<'a> RandomCommands<'a> {
 
     fn in_any_database(&mut self, generate: fn(&mut Self) -> Command) -> Command {
         self.database = self.any_database();
-        Command::new(self.database, generate(self).action)
+        let command = Command::new(self.database, generate(self).action);
+        if self.number.is_multiple_of(3) {
+            version_10::relative(command, (self.number / 3 * 7919) as u32)
+        } else {
+            command
+        }
     }
 
     fn key(&mut self) -> Bytes {

@@ -5,6 +5,7 @@
 //! queued inputs, tick -> node -> each step of the node's cycle -> WAL writes, send, answer
 //! ```
 
+use crate::eviction;
 use crate::injected_bugs::InjectedBug;
 use crate::machine::{Machine, StartError};
 use crate::network::Channel;
@@ -175,9 +176,8 @@ impl World {
                     let tell = move |outcome| drop(teller.send(Told::Finalization { must_refuse, outcome }));
                     node.finalize_upgrade(Box::new(tell));
                 }
-                Input::SetNotifications(flags) => {
-                    node.propose_cleanup(vec![Action::SetNotifications(flags).into()], None)
-                }
+                Input::SetNotifications(flags) => node
+                    .propose_cleanup(vec![Action::SetNotifications(flags).into(), eviction::declaration(flags)], None),
                 Input::RestorePoint(Some(note)) => node.note_point(note, Box::new(drop)),
                 Input::RestorePoint(None) => node.take_point(Box::new(drop)),
                 Input::Sweep(_) | Input::Reap(_)

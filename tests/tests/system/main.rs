@@ -5,6 +5,7 @@
 
 mod commands;
 mod crash;
+mod eviction;
 mod pubsub;
 mod scripts;
 mod shell;

@@ -7,6 +7,7 @@ mod equality;
 mod field_expiry;
 mod functions;
 mod libraries;
+mod newer_commands;
 mod notifications;
 mod pubsub;
 mod random;

@@ -8,6 +8,7 @@ mod transaction;
 pub use apply::Apply;
 pub use transaction::{Precondition, Transaction};
 
+use super::cache::CacheDeclaration;
 use super::description::{Access, Description, Footprint, Keys, Reach, Usage};
 use super::evaluation::{Evaluated, Evaluation};
 use super::family::bitmap::BitmapCommand;
@@ -97,6 +98,8 @@ pub enum Action {
     Migrate(Page),
     /// Tells the replicas about their restore points: [`Reply::Written`]. It is never part of a transaction.
     Note(Box<PointNote>),
+    /// Says which keys a replica wants evicted: [`Reply::Written`]. It is never part of a transaction.
+    DeclareCache(CacheDeclaration),
 }
 
 /// Implements the conversion of each family's command into its variant of [`Action`].
@@ -132,6 +135,7 @@ into_action! {
     Row(RowCommand),
     ChangeOwnership(OwnershipChange),
     Note(PointNote),
+    DeclareCache(CacheDeclaration),
     Migrate(Page),
 }
 
@@ -169,7 +173,7 @@ impl Action {
                 Description::barrier(Since::Always)
             }
             Action::Finalize(version) => Description::barrier((*version).into()),
-            Action::Note(_) => Description::barrier(Since::V10),
+            Action::Note(_) | Action::DeclareCache(_) => Description::barrier(Since::V10),
         };
         #[cfg(any(test, feature = "testing"))]
         super::description::counts::count(&description);
@@ -198,9 +202,11 @@ impl Action {
             Action::Publish(command) => command.evaluate(cx),
             Action::Delivery(command) => command.evaluate(cx),
             // The settings are not a record, so the store changes them itself.
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) | Action::Note(_) => {
-                Ok(Reply::Written(cx.context.revision))
-            }
+            Action::Finalize(_)
+            | Action::SetNotifications(_)
+            | Action::ChangeOwnership(_)
+            | Action::Note(_)
+            | Action::DeclareCache(_) => Ok(Reply::Written(cx.context.revision)),
         }
     }
 }
@@ -275,7 +281,12 @@ impl Command {
     /// Returns the keys and values, if this command itself sets several strings.
     #[inline]
     pub(super) fn pairs(&self) -> Option<&[(Bytes, Bytes)]> {
-        if let Action::String(StringCommand::PutMany { entries, .. }) = &self.action { Some(entries) } else { None }
+        match &self.action {
+            Action::String(StringCommand::PutMany { entries, .. } | StringCommand::PutManyExpiring { entries, .. }) => {
+                Some(entries)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the message, if this command itself publishes one.

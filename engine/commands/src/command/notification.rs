@@ -32,7 +32,7 @@ impl Publish {
 use std::str::FromStr;
 use thiserror::Error;
 
-/// The letter of each flag, by bit, in the order in which Redis prints them. Skink has no events for `e` and `d`.
+/// The letter of each flag, by bit, in the order in which Redis prints them. Skink has no events for `d`.
 const LETTERS: &str = "g$lshzxetdnKE";
 /// The flags that `A` stands for.
 const ALL_CLASSES: u16 = (1 << 10) - 1;
@@ -51,6 +51,7 @@ pub enum EventClass {
     Hash = 1 << 4,
     SortedSet = 1 << 5,
     Expired = 1 << 6,
+    Evicted = 1 << 7,
     Stream = 1 << 8,
     New = 1 << 10,
 }

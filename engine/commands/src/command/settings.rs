@@ -3,6 +3,7 @@
 //! It travels in manifests and in a donor's offer of a cut. A record would be erased by a flush, and could arrive in a
 //! hand-off after the records that depend on it. The commands that change it conflict with all others.
 
+use super::cache::CacheDeclarations;
 use super::notification::Notifications;
 use super::ownership::Ownership;
 use crate::position::Instance;
@@ -24,21 +25,23 @@ pub struct Settings {
     pub ownership: Arc<Ownership>,
     /// The restore points before this instance are erased. Since version 10.
     pub points_erased: Instance,
+    /// The keys that may be evicted. Since version 10.
+    pub cache: CacheDeclarations,
 }
 
 impl Serialize for Settings {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Settings { version, notifications, ownership, points_erased } = self;
+        let Settings { version, notifications, ownership, points_erased, cache } = self;
         match version {
             ClusterVersion::V9 => (version, notifications, ownership).serialize(serializer),
-            _ => (version, notifications, ownership, points_erased).serialize(serializer),
+            _ => (version, notifications, ownership, points_erased, cache).serialize(serializer),
         }
     }
 }
 
 impl<'de> Deserialize<'de> for Settings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Settings, D::Error> {
-        deserializer.deserialize_tuple(4, SettingsVisitor)
+        deserializer.deserialize_tuple(5, SettingsVisitor)
     }
 }
 
@@ -58,6 +61,7 @@ impl<'de> Visitor<'de> for SettingsVisitor {
         settings.ownership = fields.next_element()?.ok_or_else(missing)?;
         if settings.version > ClusterVersion::V9 {
             settings.points_erased = fields.next_element()?.ok_or_else(missing)?;
+            settings.cache = fields.next_element()?.ok_or_else(missing)?;
         }
         Ok(settings)
     }
@@ -75,8 +79,8 @@ pub struct EvaluationSettings {
 impl Settings {
     /// Returns the settings of a new cluster at this version.
     pub fn at(version: ClusterVersion) -> Settings {
-        let (notifications, ownership, points_erased) = Default::default();
-        Settings { version, notifications, ownership, points_erased }
+        let (notifications, ownership, points_erased, cache) = Default::default();
+        Settings { version, notifications, ownership, points_erased, cache }
     }
 
     /// Returns the ownership if the cluster is a shard.

@@ -103,7 +103,11 @@ impl Model {
             _ if names.len() > MAX_KEYS_PER_COMMAND => Err(CommandError::TooManyKeys { max: MAX_KEYS_PER_COMMAND }),
             Action::Transaction(transaction) => self.transaction(transaction, context),
             Action::Publish(command) => execution.check_len(command.message.len()).map(|()| Reply::Integer(0)),
-            Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) | Action::Note(_) => {
+            Action::Finalize(_)
+            | Action::SetNotifications(_)
+            | Action::ChangeOwnership(_)
+            | Action::Note(_)
+            | Action::DeclareCache(_) => {
                 let has_keys = |database| self.visible(database, 0).next().is_some();
                 self.settings.after(&command.action, context, has_keys).map(|settings| {
                     self.settings = settings;
@@ -257,6 +261,7 @@ fn names(command: &Command) -> Vec<&Bytes> {
         | Action::Finalize(_)
         | Action::Apply(_)
         | Action::Note(_)
+        | Action::DeclareCache(_)
         | Action::ChangeOwnership(_)
         | Action::SetNotifications(_) => vec![],
         Action::Keyspace(command) => keyspace::names(command),

@@ -20,6 +20,7 @@ mod sorted_set;
 mod stream;
 mod string;
 mod transaction;
+pub mod version_10;
 
 pub use database::{order, pattern, range};
 pub use row::row_command;
@@ -56,7 +57,7 @@ pub struct Step {
 }
 
 /// Generates a sequence of commands. The time between two commands varies from 0 to 2 s. Only histories
-/// have deliveries, rows and the commands of `newer_relative`.
+/// have deliveries, rows, evictions, and the commands of `newer_relative` and `version_10`.
 pub fn history(len: RangeInclusive<usize>) -> impl Strategy<Value = Vec<Step>> {
     // Half of the histories favor one collection type, so that its collections grow and its commands meet.
     let families = collection_commands().into_iter().chain([delivery::command(), row_command()]);
@@ -110,6 +111,10 @@ fn history_of(command: BoxedStrategy<Command>, len: RangeInclusive<usize>) -> im
     let advance_ms = prop_oneof![24 => Just(0_u64), 24 => 1..20_u64, 4 => 20..300_u64, 1 => Just(SEEN_PRECISION_MS)];
     // The smaller limit is shorter than the longest integer.
     let max_value_len = select(vec![MAX_VALUE_LEN, MAX_VALUE_LEN, MAX_VALUE_LEN / 2]);
+    let command = (command, any::<u32>()).prop_map(|(command, choice)| match choice % 3 {
+        0 => version_10::relative(command, choice / 3),
+        _ => command,
+    });
     (vec((advance_ms, command), len), max_value_len).prop_map(|(commands, max_value_len)| {
         let mut now_ms = START_MS;
         let steps = commands.into_iter().zip(1..).map(|((advance_ms, command), number)| {
@@ -117,8 +122,22 @@ fn history_of(command: BoxedStrategy<Command>, len: RangeInclusive<usize>) -> im
             let revision = Revision::from_raw(number);
             Step { command, context: Context { revision, now_ms, max_value_len } }
         });
-        delivery::match_returns(steps.collect())
+        with_evictions(delivery::match_returns(steps.collect()))
     })
+}
+
+/// Turns some commands into evictions of the key that an earlier command has named, at that one's revision.
+fn with_evictions(mut steps: Vec<Step>) -> Vec<Step> {
+    for at in 1..steps.len() {
+        let Step { command, context } = &steps[at - 1 - at / 2 % at.min(4)];
+        let (mut first, revision) = (None, context.revision);
+        command.footprint(&mut |key, _| _ = first.get_or_insert_with(|| key.to_buf()));
+        let is_replaced = at % 9 == 8 && !matches!(steps[at].command.action, Action::Delivery(_));
+        if let Some(KeyBuf { space, name: key }) = first.filter(|key| is_replaced && key.space.is_database()) {
+            steps[at].command = Command::new(space, crate::command::KeyspaceCommand::Evict { key, revision });
+        }
+    }
+    steps
 }
 
 /// Generates strings to start a history from.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
 
-/// All keyspace events.
+/// All keyspace events of version 9.
 const EVENTS: &str = "copy_to del expire expired move_from move_to new persist rename_from rename_to restore \
     append incrby incrbyfloat pfadd set setbit setrange hdel hexpire hexpired hincrby hincrbyfloat hpersist hset \
     linsert lpop lpush lrem lset ltrim rpop rpush sortstore sadd sdiffstore sinterstore spop srem sunionstore \
@@ -80,7 +80,8 @@ fn replay(version: ClusterVersion, file: &str) {
         }
         events.append(&mut execution.events);
     }
-    assert_eq!(events, EVENTS.split(' ').map(String::from).collect());
+    let later = (version > ClusterVersion::V9).then_some("evicted");
+    assert_eq!(events, EVENTS.split(' ').chain(later).map(String::from).collect());
 }
 
 fn abbreviate(value: &impl Debug) -> String {

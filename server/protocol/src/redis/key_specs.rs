@@ -67,7 +67,8 @@ impl KeySpec {
             }
             Search::Counted => {
                 let (count, rest) = rest.split_first()?;
-                rest.get(..usize::try_from(parse_integer(count)?).ok().filter(|count| *count > 0)?)?
+                let count = usize::try_from(parse_integer(count)?).ok().filter(|count| *count > 0)?;
+                rest.get(..count.checked_mul(self.step as usize)?)?
             }
             Search::After(keyword) => match rest.iter().position(|argument| is_keyword(argument, keyword)) {
                 Some(at) if self.last < 0 => {
@@ -116,7 +117,7 @@ pub(super) fn describe(spec: &CommandSpec) -> Frame {
         let range = |limit| method("range", None, &[("lastkey", last), ("keystep", step), ("limit", limit)]);
         let (begin, find) = match search {
             Search::Fixed => (index, range(0)),
-            Search::Counted => (index, method("keynum", None, &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])),
+            Search::Counted => (index, method("keynum", None, &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)])),
             // `last` is 0 for one key, or -1 for half of the remaining arguments, which Redis writes as the limit 2.
             Search::After(it) => (method("keyword", Some(it), &[("startfrom", first)]), range(-2 * last)),
         };

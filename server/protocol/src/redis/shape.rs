@@ -64,8 +64,13 @@ pub enum Awaited {
     Member,
     /// A stream entry after the ID that the command names.
     Entry,
-    /// A stream entry that is new to this consumer group.
-    GroupEntry(Bytes),
+    /// A stream entry that is new to a consumer group, or that its consumers have left pending.
+    GroupEntry {
+        /// The group's name.
+        group: Bytes,
+        /// How long an entry must have been pending. With `None`, only new entries count.
+        min_idle_ms: Option<u64>,
+    },
 }
 
 impl Shape {

@@ -19,7 +19,8 @@ use std::task::Waker;
 pub(super) enum Class {
     List,
     SortedSet,
-    /// Stream entries that are new to the consumer group whose name, which can be long, has this SHA-256 hash.
+    /// Stream entries that a consumer group offers. The SHA-256 hash is of its name, which can be long, and of the idle
+    /// time for `CLAIM`.
     Group([u8; 32]),
     /// Stream entries that are new to the client with this ID.
     Reader(u64),

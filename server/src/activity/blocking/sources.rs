@@ -8,6 +8,7 @@ use skink_engine::command::family::list::ListOperation;
 use skink_engine::command::family::sorted_set::SortedSetOperation;
 use skink_engine::command::family::stream::{Deferred, ReadPosition, StreamId};
 use skink_engine::command::{Action, Command, ListCommand, Reply, SortedSetCommand, StreamCommand, Transaction};
+use std::time::Duration;
 
 /// Returns the class of the waiter of the client with this ID.
 pub(super) fn class(awaited: &Awaited, client: u64) -> Class {
@@ -15,7 +16,10 @@ pub(super) fn class(awaited: &Awaited, client: u64) -> Class {
         Awaited::Element => Class::List,
         Awaited::Member => Class::SortedSet,
         Awaited::Entry => Class::Reader(client),
-        Awaited::GroupEntry(group) => Class::Group(Sha256::digest(group).into()),
+        Awaited::GroupEntry { group, min_idle_ms } => {
+            let idle = min_idle_ms.unwrap_or(u64::MAX).to_le_bytes();
+            Class::Group(Sha256::new().chain_update(idle).chain_update(group).finalize().into())
+        }
     }
 }
 
@@ -33,8 +37,12 @@ pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
                 _ => StreamCommand::LastIds { keys: vec![key] }.into(),
             },
             // One command examines all keys, because the group's name can be long.
-            Awaited::GroupEntry(group) => {
-                let probe = StreamCommand::Probe { keys: sources.keys.clone(), group: group.clone() };
+            Awaited::GroupEntry { group, min_idle_ms } => {
+                let (keys, group) = (sources.keys.clone(), group.clone());
+                let probe = match *min_idle_ms {
+                    None => StreamCommand::Probe { keys, group },
+                    Some(min_idle_ms) => StreamCommand::ProbeClaiming { keys, group, min_idle_ms },
+                };
                 return Command::new(command.database, probe);
             }
         };
@@ -45,14 +53,14 @@ pub(super) fn probe(command: &Command, sources: &Sources) -> Command {
 
 /// For an `XREADGROUP`, returns the read-only command that counts the consumers that it would create.
 pub(super) fn missing_consumers(command: &Command) -> Option<Command> {
-    let Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) = &command.action else { return None };
+    let (keys, reader) = if let Action::Stream(stream) = &command.action { stream.reader()? } else { return None };
     let (keys, group, consumer) = (keys.clone(), reader.group.clone(), reader.consumer.clone());
     Some(Command::new(command.database, StreamCommand::MissingConsumers { keys, group, consumer }))
 }
 
 /// For an `XREADGROUP`, returns the write that notes its consumer's poll.
 pub(super) fn see_consumer(command: &Command) -> Option<Command> {
-    let Action::Stream(StreamCommand::Read { keys, reader: Some(reader), .. }) = &command.action else { return None };
+    let (keys, reader) = if let Action::Stream(stream) = &command.action { stream.reader()? } else { return None };
     let (keys, group, consumer) = (keys.clone(), reader.group.clone(), reader.consumer.clone());
     Some(Command::new(command.database, StreamCommand::SeeConsumer { keys, group, consumer }))
 }
@@ -65,10 +73,15 @@ pub(super) fn split(reply: Reply) -> Vec<Reply> {
 /// Returns the number of elements that a source offers, given its reply to the probe.
 pub(super) fn supply(reply: &Reply) -> u64 {
     match reply {
-        Reply::Integer(count) => count.unsigned_abs(),
+        Reply::Integer(count) => u64::try_from(*count).unwrap_or(0),
         Reply::PairMap(_) => 1,
         _ => 0,
     }
+}
+
+/// Returns when a source will offer a pending entry to `CLAIM` even if it does not change.
+pub(super) fn delay(reply: &Reply) -> Option<Duration> {
+    if let Reply::Integer(ms @ ..0) = reply { Some(Duration::from_millis(ms.unsigned_abs())) } else { None }
 }
 
 /// Returns the IDs of an `XREAD`.

@@ -26,8 +26,10 @@ use parking_lot::Mutex;
 use skink_engine::command::{Command, CommandError, Reply};
 use skink_engine::key::Key;
 use skink_engine::key::slot::Slot;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 const OUTAGE: &str =
     "CLUSTERDOWN this replica is cut off or far behind; the request was not executed: use another replica";
@@ -94,6 +96,7 @@ pub(crate) struct Waiter {
     seen: Seen,
     /// Whether the last attempt failed, and the waiter has not slept since.
     has_failed: bool,
+    delay: Cell<Option<Duration>>,
 }
 
 impl Waiter {
@@ -108,7 +111,15 @@ impl Waiter {
         let keys = sources.keys.iter().map(|key| Key::new(command.database, key).to_buf()).collect();
         let class = sources::class(&sources.awaited, client);
         let ticket = Ticket::new(registry, client, needs_quorum, keys, class, sources.demand);
-        Waiter { command, sources, ticket, phase: Phase::New, seen: Seen::Nothing, has_failed: false }
+        Waiter {
+            command,
+            sources,
+            ticket,
+            phase: Phase::New,
+            seen: Seen::Nothing,
+            has_failed: false,
+            delay: Cell::new(None),
+        }
     }
 
     pub(crate) fn is_new(&self) -> bool {
@@ -122,6 +133,11 @@ impl Waiter {
     /// Returns whether the command has found that it must wait.
     pub(crate) fn is_blocked(&self) -> bool {
         self.seen != Seen::Nothing
+    }
+
+    /// Takes the time after which it needs [`Signal::Changed`] even if no key changes, if its last step has found one.
+    pub(crate) fn take_delay(&self) -> Option<Duration> {
+        self.delay.take()
     }
 
     /// For an `XREADGROUP`, returns the write that keeps its consumer from looking idle if it makes no attempt.
@@ -242,12 +258,13 @@ impl Waiter {
             // The command has its own errors, and may find an element first.
             return Some(WaiterStep::Attempt(self.command.clone()));
         }
-        let is_group = matches!(self.sources.awaited, Awaited::GroupEntry(_));
+        let is_group = matches!(self.sources.awaited, Awaited::GroupEntry { .. });
         if let Some(gone) =
             failures.find(|reply| is_group || !matches!(reply, Reply::Failed(CommandError::WrongType(_))))
         {
             return Some(WaiterStep::failing_with(gone.clone()));
         }
+        self.delay.set(probed.iter().filter_map(sources::delay).min());
         if !self.ticket.claim(probed.iter().map(sources::supply)) {
             return None;
         }

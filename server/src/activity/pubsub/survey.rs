@@ -2,7 +2,8 @@
 //!
 //! A *survey* answers `PUBSUB`: it asks every reachable replica about its subscriptions, and adds up the answers. Notes
 //! also carry the *inquiries* of commands such as `CLIENT LIST` about clients at other replicas, as opaque bytes; the
-//! question of `WAIT` how far a peer's WAL is durable; and each replica's report of its disk, memory and load.
+//! question of `WAIT` how far a peer's WAL is durable; and each replica's report of its disk, memory and load and
+//! of the keys that it has read in the cache.
 //!
 //! A note between replicas is the postcard encoding of [`Note`], so changing that type needs a new wire version.
 
@@ -55,11 +56,21 @@ pub(super) enum Note {
     Durable(u64, Instance),
     /// Sent without a question.
     Report(Report),
+    /// The hashes of the keys of the cache that clients have read. Sent without a question, since version 10.
+    CacheReads(Vec<u64>),
 }
 
 impl Note {
     pub(super) fn encode(&self) -> Bytes {
         postcard::to_vec(self).expect("every note has an encoding").into()
+    }
+
+    fn send_to_all(&self, replica: &Replica) {
+        let (status, note) = (replica.status(), self.encode());
+        // The notes would pile up in the queue of a stalled replica, which considers all its peers unreachable.
+        let peers =
+            status.replicas.iter().filter(|it| it.replica != status.own && it.condition != Condition::Unreachable);
+        peers.for_each(|peer| replica.send_note(peer.replica, note.clone()));
     }
 }
 
@@ -189,12 +200,16 @@ impl Broker {
 
     /// Records this replica's report, and sends it to the peers.
     pub(crate) fn share(&self, replica: &Replica, report: Report) {
-        let (status, note) = (replica.status(), Note::Report(report).encode());
-        self.reports.record(status.own, report);
-        // The notes would pile up in the queue of a stalled replica, which considers all its peers unreachable.
-        let peers =
-            status.replicas.iter().filter(|it| it.replica != status.own && it.condition != Condition::Unreachable);
-        peers.for_each(|peer| replica.send_note(peer.replica, note.clone()));
+        self.reports.record(replica.status().own, report);
+        Note::Report(report).send_to_all(replica);
+    }
+
+    /// Tells the peers which keys of the cache have been read here since the last call.
+    pub(crate) fn share_cache_reads(&self, replica: &Replica) {
+        let hashes = self.cache.take_unsent(replica.released());
+        if !hashes.is_empty() {
+            Note::CacheReads(hashes).send_to_all(replica);
+        }
     }
 
     /// Adds up the answers. `is_awaited` is called before a peer is asked, and regularly until it has answered.
@@ -304,6 +319,7 @@ impl Broker {
                 }
             }
             Ok(Note::Report(report)) => self.reports.record(peer, report),
+            Ok(Note::CacheReads(hashes)) => self.cache.add_remote(&hashes, replica.released()),
             Err(error) => tracing::debug!(%peer, %error, "ignored an undecodable note"),
         }
     }

@@ -35,6 +35,8 @@ pub(crate) struct Blocking {
     waiter: Waiter,
     bytes: usize,
     deadline: Option<Pin<Box<Sleep>>>,
+    /// When a pending stream entry has been idle for long enough to be claimed.
+    next_claim: Option<Pin<Box<Sleep>>>,
     is_stale: bool,
     awaits_job: bool,
 }
@@ -57,7 +59,7 @@ impl Blocking {
         }
         let waiter = Waiter::new(&router.context.server.waiters, router.client.id(), command, sources, !is_stale);
         router.pipeline.output_mut().begin_blocking();
-        Blocking { waiter, bytes, deadline, is_stale, awaits_job }
+        Blocking { waiter, bytes, deadline, next_claim: None, is_stale, awaits_job }
     }
 
     pub(crate) fn waiter(&self) -> &Waiter {
@@ -92,6 +94,8 @@ impl Blocking {
             events.signal = Some(Signal::Shutdown);
         } else if !self.is_stale && context.server.sends_clients_elsewhere() {
             events.signal = Some(Signal::Outage);
+        } else if self.next_claim.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some() {
+            events.signal = Some(Signal::Changed);
         }
         if !self.waiter.is_new()
             && let Some(deadline) = &mut self.deadline
@@ -106,7 +110,13 @@ impl Blocking {
             replica.engine().store().read_plan(&probe, replica.read_time()).ok()?
         };
         let was_asleep = self.waiter.is_asleep();
-        let step = self.waiter.advance(events, cx.waker(), read)?;
+        let step = self.waiter.advance(events, cx.waker(), read);
+        if let Some(delay) = self.waiter.take_delay()
+            && self.next_claim.insert(Box::pin(tokio::time::sleep(delay))).as_mut().poll(cx).is_ready()
+        {
+            cx.waker().wake_by_ref();
+        }
+        let step = step?;
         if was_asleep {
             // The time asleep does not count towards the command's measured duration.
             pipeline.calls_mut().restart();

@@ -128,6 +128,7 @@ pub(crate) fn wait(context: &Rc<ThreadContext>, reason: Wait, plan: Plan, shape:
                 context.drain.begun().await;
                 return OperationResult::Refused(Refusal::ShuttingDown);
             }
+            Wait::Eviction => server.broker.cache.await_room().await,
             Wait::MessageRouting => server.broker.routed().await,
             // A read of no keys waits for the headers of old batches, but not for their execution.
             Wait::OrderedTime => {

@@ -11,10 +11,10 @@ use crate::config::timeouts::{
 };
 use crate::context::ServerContext;
 use crate::history::{Event, Kind};
+use crate::proxy::Submission;
 use crate::proxy::barrier::read_barrier;
 use crate::proxy::errors::report_fault;
 use crate::proxy::redelivery::{Ledger, Returner, TakePermit};
-use crate::proxy::{Mailbox, Submission};
 use crate::util::blocking::run_blocking;
 use skink_engine::command::family::delivery::{DROPPED, RETURNED};
 use skink_engine::command::{Command, Reply, WriteKind};
@@ -89,9 +89,9 @@ async fn delete_confirmed(context: &ThreadContext) {
         sleep(CONFIRMATION_INTERVAL).await;
         if context.server.replica.admit(WriteKind::Remove).is_ok() {
             let deletions = ledger.borrow_mut().begin_deletions();
-            let replies =
-                execute(context, deletions.iter().map(|it| Submission::of_write(context.plan(it.command()), None)))
-                    .await;
+            let replies = context
+                .execute(deletions.iter().map(|it| Submission::of_write(context.plan(it.command()), None)))
+                .await;
             for (deletion, reply) in deletions.into_iter().zip(replies) {
                 ledger.borrow_mut().finish_deletion(deletion, reply.is_some());
             }
@@ -154,7 +154,7 @@ pub(crate) async fn return_overdue(context: Rc<ThreadContext>) {
                     let reservation = replica.reserve(cost.demand, Basis::Measured, growth).ok()?;
                     Some(Submission::of_write(plan, Some(reservation)))
                 };
-                report_returns(&context.server, &execute(&context, commands.into_iter().map_while(admit)).await);
+                report_returns(&context.server, &context.execute(commands.into_iter().map_while(admit)).await);
             }
             Err(fault) => drop(report_fault(replica, &fault)),
         }
@@ -174,14 +174,4 @@ fn report_returns(server: &ServerContext, replies: &[Option<Reply>]) {
             server.history.record(Event::new(Kind::Redelivery, format_args!("unconfirmed deliveries {text}: {count}")));
         }
     }
-}
-
-/// Executes writes in order. A write that is refused or uncertain has no reply.
-async fn execute(context: &ThreadContext, writes: impl Iterator<Item = Submission>) -> Vec<Option<Reply>> {
-    let mailbox = Rc::<Mailbox>::default();
-    let mut replies: Vec<_> = writes.map(|write| context.proxy.submit(write, &mailbox)).map(|()| None).collect();
-    for reply in &mut replies {
-        *reply = mailbox.next_reply().await.ok();
-    }
-    replies
 }

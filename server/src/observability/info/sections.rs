@@ -115,6 +115,8 @@ fn memory(server: &ServerContext) -> Fields {
         ("maxmemory", "0".to_string()),
         ("maxmemory_human", human(0)),
         ("maxmemory_policy", "noeviction".to_string()),
+        ("cache_bytes", server.broker.cache.size().0.to_string()),
+        ("cache_limit", server.broker.cache.size().1.to_string()),
     ]
 }
 
@@ -164,7 +166,7 @@ fn statistics(server: &ServerContext) -> Fields {
         ("expired_keys", store.expired_count().to_string()),
         ("tracking_total_keys", server.tracker.sizes().0.to_string()),
         ("tracking_total_prefixes", server.tracker.sizes().1.to_string()),
-        ("evicted_keys", "0".to_string()),
+        ("evicted_keys", store.evicted_count().to_string()),
         ("rejected_connections", server.admission.counts().refused.to_string()),
         ("evicted_clients", server.admission.counts().evicted.to_string()),
         ("acl_access_denied_auth", server.access.denials.counts().logins.to_string()),

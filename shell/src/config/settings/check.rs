@@ -3,6 +3,7 @@
 //! `check` first copies each setting into the configuration. It then checks the addresses and secrets against each
 //! other, and ends with the cluster. A *poll* is a request that a shard's server sends to the other shards.
 
+use super::cache::{self, CacheError};
 use super::file::FileError;
 use super::value::ListenAddress;
 use super::{ClusterSettings, LogLevel, Parallelizer, Recovery, Settings, Switch};
@@ -49,6 +50,9 @@ pub enum SettingsError {
     /// A pattern for redelivery is invalid.
     #[error("the --redeliver pattern `{0:.100}` is invalid: {1}")]
     Redeliver(String, InvalidPattern),
+    /// The settings of the cache are invalid.
+    #[error(transparent)]
+    Cache(#[from] CacheError),
     /// A cluster setting was given without the others that it requires.
     #[error(
         "{given} needs {missing}: a clustered replica requires both --replica and --cluster, or `replica` in \
@@ -275,6 +279,7 @@ pub(super) fn check(settings: Settings) -> Result<Checked, SettingsError> {
             config.redeliver = texts.iter().map(parse).collect::<Result<_, _>>()?;
         }
     }
+    config.cache = cache::check(&settings.cache.unwrap_or_default(), settings.cache_limit)?.map(Into::into);
     if let Some(mb) = settings.recovery_rate_mb.map(|mb| mb.get()) {
         if (1..MIN_RECOVERY_RATE_MB).contains(&mb) {
             return Err(SettingsError::RecoveryRate(mb));

@@ -191,6 +191,8 @@ checkpoint_log_mb = 32
 recovery_rate_mb = 50
 script_timeout_ms = 70
 redeliver = ["a*", "b", "c"]
+cache = ["c*", "db1=*"]
+cache_limit = "2gb"
 checkpoint_seconds = 9
 parallelizer = "graph"
 bitmap_bits = 5000
@@ -234,6 +236,7 @@ request_timeout_ms = 250
                      --peer-listen 0.0.0.0:7380 --peer-cert r --peer-key s --peer-ca t --tls-client-ca a \
                      --advertise a:7379 --sentinel-listen 0.0.0.0:27379 --sentinel-name orders \
                      --sentinel-advertise a:27379 --sentinel-auth optional --redeliver a*,b --redeliver c \
+                     --cache c*,db1=* --cache-limit 2gb \
                      --redis-cluster --shard s --shard-map m --shard-user u --shard-password-file p \
                      --shard-ca a --shard-cert c --script-timeout-ms 70 --request-timeout-ms 250 --cluster 1=a:7380,2=b:7380";
         let flags = crate::config::settings::tests::flags(flags);

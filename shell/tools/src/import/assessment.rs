@@ -1,5 +1,6 @@
 //! The report with which an import starts: whether what the source holds and does will work on Skink.
 
+use super::cache_advice::CacheAdvice;
 use super::filter::Tally;
 use super::gaps::Gap;
 use super::keyspace::KeyInfo;
@@ -9,6 +10,7 @@ use crate::client::ErrorCode;
 use crate::client::info::{CHANGES, Info};
 use crate::dump::describe_key;
 use crate::terminal::{progress, report};
+use skink_commands::key::ValueType;
 use skink_protocol::redis::table;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +24,10 @@ pub struct Assessment {
     /// `None` if a server has no statistics.
     unsupported_commands: Option<BTreeSet<String>>,
     eviction_policies: BTreeSet<String>,
+    /// The sum of `maxmemory`.
+    max_memory: u64,
+    destination_has_cache: bool,
+    cache: CacheAdvice,
     skipped_databases: BTreeMap<u32, u64>,
     keys: Tally,
     uncopyable_keys: u64,
@@ -34,7 +40,7 @@ pub struct Assessment {
 
 impl Assessment {
     /// Examines each server's `INFO all`.
-    pub fn of_servers(infos: &[Info], is_copied: impl Fn(u32) -> bool) -> Assessment {
+    pub fn of_servers(infos: &[Info], destination_has_cache: bool, is_copied: impl Fn(u32) -> bool) -> Assessment {
         let commands = infos.iter().flat_map(Info::commands);
         let has_statistics = infos.iter().all(|info| info.commands().next().is_some());
         let mut skipped_databases = BTreeMap::<u32, u64>::new();
@@ -47,7 +53,9 @@ impl Assessment {
                 .then(|| commands.filter(|it| is_unsupported(it)).map(display).collect()),
             eviction_policies: infos.iter().flat_map(|info| info.text("maxmemory_policy")).map(String::from).collect(),
             skipped_databases,
-            gaps: infos.iter().filter_map(eviction_gap).collect(),
+            max_memory: infos.iter().map(|info| info.number("maxmemory")).fold(0, u64::saturating_add),
+            destination_has_cache,
+            gaps: infos.iter().filter(|_| !destination_has_cache).filter_map(eviction_gap).collect(),
             ..Assessment::default()
         }
     }
@@ -56,6 +64,11 @@ impl Assessment {
     pub fn add_keys(&mut self, database: u32, infos: &[KeyInfo], excluded: usize) {
         self.keys.selected += infos.len() as u64;
         self.keys.excluded += excluded as u64;
+        for (info, shape) in infos.iter().filter_map(|info| Some((info, info.shape.as_ref().ok()?))) {
+            if shape.value_type == ValueType::String {
+                self.cache.add_string(database, &info.key, shape.bytes);
+            }
+        }
         for (info, reason) in infos.iter().filter_map(|info| Some((info, info.shape.as_ref().err()?))) {
             self.uncopyable_keys += 1;
             if ErrorCode::of(reason) == ErrorCode::NoPerm && !std::mem::replace(&mut self.has_forbidden_key, true) {
@@ -107,12 +120,14 @@ impl Assessment {
             )),
         }
         match self.eviction_policies.iter().find(|policy| *policy != "noeviction") {
+            Some(_) if self.destination_has_cache => ok("the source evicts keys, and Skink evicts those of --cache"),
             Some(policy) => warn(&format!(
-                "the source has the eviction policy {policy:.30}, but Skink never evicts keys; give cache entries an \
-                 expiry, or they will fill its disks"
+                "the source has the eviction policy {policy:.30}, but Skink evicts only the keys that --cache names, so \
+                 others may fill its disks. If these keys may be lost, start Skink with {}",
+                self.cache.options(self.max_memory)
             )),
             None if self.eviction_policies.is_empty() => {}
-            None => ok("the source evicts no keys, like Skink"),
+            None => ok("the source evicts no keys, like Skink by default"),
         }
         let skipped =
             self.skipped_databases.iter().map(|(number, keys)| format!("{number} ({})", progress::keys(*keys)));
@@ -142,8 +157,8 @@ fn eviction_gap(info: &Info) -> Option<Gap> {
     (info.number("evicted_keys") > 0).then(|| {
         Gap::new(
             Risk::DifferentSettings,
-            format!("the source has evicted keys under the policy {policy:.30}, which Skink never does"),
-            "make your applications give cache entries an expiry first",
+            format!("the source has evicted keys under the policy {policy:.30}, and Skink has no --cache"),
+            "start Skink with --cache and --cache-limit, or make your applications give cache entries an expiry",
         )
     })
 }

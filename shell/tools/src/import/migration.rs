@@ -367,7 +367,10 @@ impl Migration {
     pub fn assess(&mut self) -> Result<(), Failure> {
         self.check_gaps(Step::Check)?;
         let infos: Vec<_> = self.sources.all().iter_mut().map(Source::statistics).collect::<Result<_, _>>()?;
-        let mut assessment = Assessment::of_servers(&infos, |database| self.databases.contains_key(&database));
+        let destination = self.targets.current().keyspace().info().map_err(Failure::Destination)?;
+        let has_cache = destination.number("cache_limit") > 0;
+        let mut assessment =
+            Assessment::of_servers(&infos, has_cache, |database| self.databases.contains_key(&database));
         let mut sizes = self.begin("checking")?;
         sizes.retain(|database, _| self.databases.contains_key(database));
         for (database, size) in sizes {

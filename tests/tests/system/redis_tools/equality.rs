@@ -389,6 +389,7 @@ fn every_shared_command_is_compared() {
         // Other tests compare these with a newer Redis.
         &["hexpire", "hpexpire", "hexpireat", "hpexpireat", "httl", "hpttl", "hexpiretime", "hpexpiretime"],
         &["hpersist", "hgetdel", "hgetex", "hsetex", "dump", "restore", "fcall", "fcall_ro", "function"],
+        &["increx", "msetex", "xackdel", "xdelex"],
         &["acl", "backup", "compact", "export", "readonly", "readwrite", "info", "lastsave", "role", "quit"],
     ]
     .concat();

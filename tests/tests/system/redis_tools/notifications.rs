@@ -134,8 +134,9 @@ fn events_of_every_write_match_redis() {
     for words in WRITES.lines().chain(EQUIVALENTS.map(|[own, _]| own)).flat_map(parse) {
         missing.retain(|name| !name.split('|').zip(&words).all(|(part, word)| part.eq_ignore_ascii_case(word)));
     }
-    // Functions have no events. The tests of field expiry and of `RESTORE` compare theirs with a newer Redis.
+    // Functions have no events. The tests of the newer commands and of `RESTORE` compare theirs with a newer Redis.
     let elsewhere = ["function|", "hexpire", "hpexpire", "hpersist", "hgetdel", "hgetex", "hsetex", "restore"];
+    let elsewhere = [&elsewhere[..], &["increx", "msetex", "xackdel", "xdelex"]].concat();
     missing.retain(|name| !elsewhere.iter().any(|start| name.starts_with(start)));
     assert!(missing.is_empty(), "not compared: {missing:?}");
 }

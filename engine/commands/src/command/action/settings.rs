@@ -27,6 +27,7 @@ impl Settings {
             Action::Finalize(version) => next.version = *version,
             Action::SetNotifications(notifications) => next.notifications = *notifications,
             Action::Note(note) if **note == PointNote::Erase => next.points_erased = context.revision.instance(),
+            Action::DeclareCache(declaration) => next.cache.add(declaration),
             Action::ChangeOwnership(change) => {
                 let OwnershipChange { step, .. } = &**change;
                 if let (Step::Export(_), false) = (step, self.ownership.is_shard())
@@ -50,6 +51,13 @@ impl Action {
     /// Returns whether the action is on the [`Settings`] instead of records.
     #[inline]
     pub fn is_on_settings(&self) -> bool {
-        matches!(self, Action::Finalize(_) | Action::SetNotifications(_) | Action::ChangeOwnership(_) | Action::Note(_))
+        matches!(
+            self,
+            Action::Finalize(_)
+                | Action::SetNotifications(_)
+                | Action::ChangeOwnership(_)
+                | Action::Note(_)
+                | Action::DeclareCache(_)
+        )
     }
 }

@@ -8,7 +8,7 @@ use crate::command::reply::{CommandError, Entry, Versioned};
 use crate::command::settings::EvaluationSettings;
 use crate::command::sizes::HIGHEST_MAX_VALUE_LEN;
 use crate::error::Fault;
-use crate::key::{Key, Space, ValueType};
+use crate::key::{Key, Space, ValueType, record_len};
 use crate::position::Revision;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -69,6 +69,12 @@ impl<'a> Stored<'a> {
             }
             _ => self.value.len(),
         }
+    }
+
+    /// Returns the bytes of a key with this version: those of its record, and of the entries in its nodes.
+    pub fn size(self, key: &[u8]) -> u64 {
+        let in_nodes = self.collection().filter(|head| head.tree.is_some()).map_or(0, |head| head.data_len);
+        record_len(key.len(), self.value_len()).saturating_add(in_nodes)
     }
 
     /// Returns the head, unless this is a string of either form or is malformed.

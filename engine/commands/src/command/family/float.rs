@@ -51,6 +51,21 @@ impl Float {
         finite((finite(self.unpack())? + finite(other.unpack())?).value).map(Float::pack)
     }
 
+    /// Returns the highest finite number.
+    pub fn largest() -> Float {
+        Float::pack(Extended::largest())
+    }
+
+    /// Returns the number with the opposite sign.
+    pub fn negated(self) -> Float {
+        Float::pack(-self.unpack())
+    }
+
+    /// Returns whether the number is greater than another.
+    pub fn exceeds(self, other: Float) -> bool {
+        self.unpack() > other.unpack()
+    }
+
     /// Returns the [work](crate::command::MAX_WORK) of parsing this text. Rounding a number near the midpoint of two
     /// floats takes time quadratic in its length, and the exponent decides how large a power of ten must be computed.
     pub(super) fn work_to_parse(text: &[u8]) -> u64 {

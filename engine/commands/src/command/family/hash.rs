@@ -21,7 +21,7 @@ use crate::command::notification::EventClass;
 use crate::command::reply::sequence::{Form, Item, Sequence};
 use crate::command::reply::{CommandError, Entry, Reply};
 use crate::command::sizes::Limit;
-use crate::version::Since::Always;
+use crate::version::Since::{Always, V10};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -93,6 +93,14 @@ pub enum HashOperation {
     /// Removes up to `limit` expired fields, or fewer if they are long. Replies with their number, which is 0 if the
     /// key holds another type.
     Sweep { limit: u32 },
+    /// Like [`HashOperation::SetExpiring`], but also replies with 0 unless the key's existence is `key_exists`.
+    SetExpiringIf {
+        #[serde(deserialize_with = "shared::entries")]
+        entries: Vec<(Bytes, Bytes)>,
+        expiry: Expiry,
+        mode: PutMode,
+        key_exists: bool,
+    },
 }
 
 /// The parts of a hash's entries that a reply has.
@@ -128,6 +136,7 @@ impl HashCommand {
             }
             // An expiry is a second entry.
             Op::SetExpiring { entries, .. } => (Always, Usage::Write, CostModel::changes(2 * entries.len() as u64)),
+            Op::SetExpiringIf { entries, .. } => (V10, Usage::Write, CostModel::changes(2 * entries.len() as u64)),
             Op::SetExpiry { fields, .. } => (Always, Usage::Write, cost_of_expiring(fields)),
             Op::GetAndExpire { fields, .. } => {
                 (Always, Usage::Update, CostModel { returns_values: true, ..cost_of_expiring(fields) })
@@ -136,9 +145,10 @@ impl HashCommand {
             Op::Sweep { limit } => (Always, Usage::Delete, CostModel::changes((*limit).into())),
         };
         let sets_expiry = match &self.operation {
-            Op::SetExpiring { expiry, .. } | Op::SetExpiry { expiry, .. } | Op::GetAndExpire { expiry, .. } => {
-                expiry.is_time()
-            }
+            Op::SetExpiring { expiry, .. }
+            | Op::SetExpiringIf { expiry, .. }
+            | Op::SetExpiry { expiry, .. }
+            | Op::GetAndExpire { expiry, .. } => expiry.is_time(),
             _ => false,
         };
         let kind = match &self.operation {
@@ -189,7 +199,10 @@ impl HashCommand {
                 (Reply::Integer(sum), "hincrby")
             }
             Op::IncrementFloat { field, by } => (increment_float(cx, &mut hash, field, by)?, "hincrbyfloat"),
-            Op::SetExpiring { entries, expiry, mode } => expiry::set_fields(cx, &mut hash, entries, *expiry, *mode)?,
+            Op::SetExpiringIf { key_exists, .. } if *key_exists != (hash.len() > 0) => (Reply::Integer(0), "hset"),
+            Op::SetExpiring { entries, expiry, mode } | Op::SetExpiringIf { entries, expiry, mode, .. } => {
+                expiry::set_fields(cx, &mut hash, entries, *expiry, *mode)?
+            }
             Op::SetExpiry { fields, expiry, rule } => expiry::set(cx, &mut hash, fields, *expiry, *rule)?,
             Op::GetAndExpire { fields, expiry } => expiry::get_and_set(cx, &mut hash, fields, *expiry)?,
             read => {

@@ -10,7 +10,8 @@ use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::notification::EventClass;
 use crate::command::range::Order;
 use crate::command::reply::{CommandError, Reply};
-use crate::key::{Key, Space, ValueType, record_len};
+use crate::key::{Key, Space, ValueType};
+use crate::position::Revision;
 use crate::version::Since::{Always, V10};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,9 @@ pub enum KeyspaceCommand {
     Read { keys: Vec<Bytes>, types: Vec<ValueType> },
     /// Deletes keys as a flush does: also those that have expired, and without `del` events. Replies with their number.
     Purge { keys: Vec<Bytes> },
+    /// Deletes a key of the [cache](crate::command::cache) if its record still has this revision, so that a key which
+    /// was written meanwhile stays. Replies with 1 or 0.
+    Evict { key: Bytes, revision: Revision },
 }
 
 /// How a number gives a time. Replies are rounded to the nearest second.
@@ -129,6 +133,7 @@ impl KeyspaceCommand {
                 (Always, Keys::Listed(keys), Usage::Delete, CostModel::SMALL, false)
             }
             Self::Purge { keys } => (Always, Keys::Listed(keys), Usage::Delete, CostModel::SMALL, false),
+            Self::Evict { key, .. } => (V10, Keys::one(key), Usage::Delete, CostModel::SMALL, false),
             Self::DeleteIf { key, .. } => (Always, Keys::one(key), Usage::Take, CostModel::SMALL, false),
             Self::Read { keys, .. } => {
                 (Always, Keys::Listed(keys), Usage::Read, CostModel::returns(preview::MAX_ELEMENTS), false)
@@ -154,7 +159,9 @@ impl KeyspaceCommand {
             Self::Reap { parts } => (Always, Keys::Orphans(parts), Usage::Delete, CostModel::SMALL, false),
         };
         let reach = match self {
-            Self::Delete { .. } | Self::Sweep { .. } | Self::Purge { .. } | Self::Reap { .. } => Reach::Heads,
+            Self::Delete { .. } | Self::Sweep { .. } | Self::Purge { .. } | Self::Reap { .. } | Self::Evict { .. } => {
+                Reach::Heads
+            }
             Self::Read { types, .. } if types.is_empty() => Reach::Values,
             Self::DeleteIf { .. } | Self::Exists { .. } | Self::Inspect { .. } => Reach::Values,
             Self::TimeToLive { .. } | Self::SetExpiry { .. } => Reach::Values,
@@ -170,6 +177,14 @@ impl KeyspaceCommand {
             Self::Delete { keys } => delete(cx, keys, Target::Visible)?,
             Self::Sweep { keys } => delete(cx, keys, Target::Expired)?,
             Self::Purge { keys } => delete(cx, keys, Target::Stored)?,
+            Self::Evict { key, revision } => {
+                let is_unchanged = cx.lookup(key)?.is_some_and(|stored| stored.revision == *revision);
+                if is_unchanged {
+                    cx.delete(key)?;
+                    cx.notify(EventClass::Evicted, "evicted", key);
+                }
+                flag(is_unchanged)
+            }
             Self::DeleteIf { key, condition, unmet } => match (condition.check(cx, key, cx.lookup(key)?)?, unmet) {
                 (None, _) => delete(cx, std::slice::from_ref(key), Target::Visible)?,
                 (Some(_), Unmet::Skip) => flag(false),
@@ -347,9 +362,6 @@ fn inspect(cx: &mut Evaluation<'_>, key: &Bytes, property: Property) -> Evaluate
         (Property::References, _) => Reply::Integer(1),
         (Property::IdleTime, _) => Reply::Integer(0),
         (Property::Frequency, _) => return Err(CommandError::Other(NO_FREQUENCY.into()).into()),
-        (Property::Size, Some(stored)) => {
-            let in_nodes = stored.collection().filter(|head| head.tree.is_some()).map_or(0, |head| head.data_len);
-            Reply::count(record_len(key.len(), stored.value_len()).saturating_add(in_nodes))
-        }
+        (Property::Size, Some(stored)) => Reply::count(stored.size(key)),
     })
 }

@@ -13,28 +13,34 @@
 //! last, so adding one is an append. The tree's metadata holds the stream's counters. It and the first three kinds of
 //! value are encoded with postcard. Groups, consumers and pending entries are counted by subtracting ranks.
 
+mod claiming;
 mod delivery;
 mod dump;
 mod entries;
 mod groups;
 mod id;
 mod info;
+mod references;
 
 pub(super) use dump::{RestoredStream, dump};
 pub use id::{Interval, StreamId};
+pub use references::{References, Removal};
 
 use crate::command::description::{CostModel, Description, Keys, KindRule, Reach, Usage, WorstCase};
 use crate::command::evaluation::missing::TryEach;
 use crate::command::evaluation::{Evaluated, Evaluation};
 use crate::command::range::Order;
 use crate::command::reply::{CommandError, Reply};
-use crate::version::Since::{self, Always};
+use crate::version::Since::{self, Always, V10};
 use bytes::Bytes;
 use entries::{Stream, whole};
 use serde::{Deserialize, Serialize};
 
 /// A poll that finds nothing updates its consumer's time only if that is at least this old. Each update is a write.
 pub const SEEN_PRECISION_MS: u64 = 2000;
+
+/// The places in the tree that an estimate allows for removing an entry: its own, and two in each of a few groups.
+const PLACES_PER_REMOVAL: u64 = 9;
 
 /// Where [`StreamCommand::Read`] starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +81,12 @@ pub enum StreamCommand {
     /// Notes that a consumer polls, in the streams that have it, unless it was seen within [`SEEN_PRECISION_MS`]. It
     /// stands in for a read that finds nothing: [`Reply::Written`].
     SeeConsumer { keys: Vec<Bytes>, group: Bytes, consumer: Bytes },
+    /// Like [`StreamCommand::Read`], but before new entries it claims those that have been pending for at least the
+    /// milliseconds in `claimer`. Both kinds come with their idle milliseconds and their number of earlier deliveries.
+    ReadClaiming { keys: Vec<Bytes>, after: Vec<Deferred<ReadPosition>>, count: u64, claimer: Box<(Reader, u64)> },
+    /// Like [`StreamCommand::Probe`], but also counts the entries that could be claimed. If a stream offers none yet,
+    /// its number is 0, or minus the milliseconds until it will.
+    ProbeClaiming { keys: Vec<Bytes>, group: Bytes, min_idle_ms: u64 },
 }
 
 /// What [`StreamCommand::One`] does.
@@ -102,6 +114,13 @@ pub enum StreamOperation {
     CreateGroup { name: Bytes, progress: Deferred<Progress>, creates_stream: bool },
     /// A command on an existing group.
     Group { name: Bytes, operation: GroupOperation },
+    /// Removes entries with regard to the groups. Replies with a number for each: 1 if it is removed, 2 if a group
+    /// still needs it, or -1 if it is unknown.
+    Remove(Deferred<Removal>),
+    /// Like [`StreamOperation::Add`], with a trim that regards the groups.
+    AddWith { id: NewId, fields: Vec<(Bytes, Bytes)>, trim: Trim, references: References, only_if_exists: bool },
+    /// Like [`StreamOperation::Trim`], with regard to the groups.
+    TrimWith(Trim, References),
 }
 
 /// What [`StreamOperation::Group`] does.
@@ -220,6 +239,15 @@ impl StreamCommand {
         StreamCommand::One { key, operation: Box::new(operation) }
     }
 
+    /// Returns the keys and the consumer, if it reads for a group.
+    pub fn reader(&self) -> Option<(&Vec<Bytes>, &Reader)> {
+        match self {
+            Self::Read { keys, reader: Some(reader), .. } => Some((keys, reader)),
+            Self::ReadClaiming { keys, claimer, .. } => Some((keys, &claimer.0)),
+            _ => None,
+        }
+    }
+
     pub(in crate::command) fn describe(&self) -> Description<'_> {
         let (keys, (since, usage, cost)) = match self {
             Self::One { key, operation } => (Keys::one(key), operation.describe()),
@@ -230,6 +258,12 @@ impl StreamCommand {
                     reader.as_ref().map_or(WorstCase::None, |it| WorstCase::adds_pending(*count, &it.consumer));
                 (Keys::Listed(keys), (Always, usage, CostModel::returns(most.min(*count)).at_worst(worst_case)))
             }
+            Self::ReadClaiming { keys, count, claimer, .. } => {
+                let worst_case = WorstCase::adds_pending(*count, &claimer.0.consumer);
+                let cost = CostModel { returns_values: true, worst_case, ..CostModel::changes(1024.min(*count)) };
+                (Keys::Listed(keys), (V10, Usage::Update, cost))
+            }
+            Self::ProbeClaiming { keys, .. } => (Keys::Listed(keys), (V10, Usage::Read, CostModel::examines(1024))),
             Self::MissingConsumers { keys, .. } => (Keys::Listed(keys), (Always, Usage::Read, CostModel::SMALL)),
             Self::SeeConsumer { keys, .. } => (Keys::Listed(keys), (Always, Usage::Write, CostModel::SMALL)),
             Self::LastIds { keys } | Self::Probe { keys, .. } => {
@@ -248,12 +282,18 @@ impl StreamCommand {
                 let reply = operation.evaluate(cx, key, &mut stream)?;
                 stream.save(cx).map(|()| reply)
             }
-            Self::Read { keys, after, count, reader } => delivery::read(cx, keys, after, *count, reader.as_deref()),
+            Self::Read { keys, after, count, reader } => {
+                delivery::read(cx, keys, after, *count, reader.as_deref(), None)
+            }
+            Self::ReadClaiming { keys, after, count, claimer } => {
+                delivery::read(cx, keys, after, *count, Some(&claimer.0), Some(claimer.1))
+            }
+            Self::ProbeClaiming { keys, group, min_idle_ms } => delivery::probe(cx, keys, group, Some(*min_idle_ms)),
             Self::LastIds { keys } => {
                 let ids = keys.iter().map(|key| Ok(Stream::open(cx, key)?.counters().last_id.into()));
                 ids.collect::<Evaluated<_>>().map(Reply::Array)
             }
-            Self::Probe { keys, group } => delivery::probe(cx, keys, group),
+            Self::Probe { keys, group } => delivery::probe(cx, keys, group, None),
             Self::MissingConsumers { keys, group, consumer } => delivery::missing_consumers(cx, keys, group, consumer),
             Self::SeeConsumer { keys, group, consumer } => delivery::see_consumer(cx, keys, group, consumer),
         }
@@ -272,6 +312,21 @@ impl StreamOperation {
             }
             Self::Trim(_) => (Always, Usage::Delete, CostModel::SMALL.at_worst(WorstCase::DeletesNodes)),
             Self::Delete(ids) => (Always, Usage::Delete, CostModel::changes(ids.as_ref().map_or(0, Vec::len) as u64)),
+            Self::Remove(removal) => {
+                let count = removal.as_ref().map_or(0, |it| it.ids.len() as u64);
+                (
+                    V10,
+                    Usage::Delete,
+                    CostModel::changes(count).at_worst(WorstCase::RewritesNodes(count * PLACES_PER_REMOVAL)),
+                )
+            }
+            Self::AddWith { .. } => {
+                (V10, Usage::Write, CostModel::changes(PLACES_PER_REMOVAL).at_worst(WorstCase::DeletesNodes))
+            }
+            Self::TrimWith(trim, _) => {
+                let places = trim.limit.unwrap_or(u64::MAX).saturating_mul(PLACES_PER_REMOVAL);
+                (V10, Usage::Delete, CostModel::SMALL.at_worst(WorstCase::RewritesNodes(places)))
+            }
             Self::Length => (Always, Usage::Inspect, CostModel::SMALL),
             Self::Range { ids, .. } if ids.first >= ids.last => (Always, Usage::Read, CostModel::returns(1)),
             Self::Range { count, .. } | Self::Info(Ok(Some(count))) => {
@@ -286,7 +341,9 @@ impl StreamOperation {
     fn evaluate(&self, cx: &mut Evaluation<'_>, key: &[u8], stream: &mut Stream) -> Evaluated {
         let (exists, written) = (stream.tree.exists(), Reply::Written(cx.context.revision));
         Ok(match self {
-            Self::Add { only_if_exists: true, .. } if !exists => Reply::Null,
+            Self::Add { only_if_exists: true, .. } | Self::AddWith { only_if_exists: true, .. } if !exists => {
+                Reply::Null
+            }
             Self::Delete(_) if !exists => Reply::Integer(0),
             Self::SetId { .. } | Self::Info(_) | Self::Groups if !exists => return fail(NO_KEY),
             Self::CreateGroup { creates_stream: false, .. } if !exists => return fail(NO_KEY_FOR_GROUP),
@@ -296,6 +353,13 @@ impl StreamOperation {
                 trim.map(|trim| stream.trim(cx, trim, Some(fields))).transpose()?;
                 id.into()
             }
+            Self::AddWith { id, fields, trim, references, .. } => {
+                let id = stream.add(cx, *id, fields)?;
+                stream.notify(cx, "xadd");
+                references.trim(cx, stream, *trim).map(|_| id.into())?
+            }
+            Self::TrimWith(trim, references) => Reply::count(references.trim(cx, stream, *trim)?),
+            Self::Remove(removal) => checked(removal)?.evaluate(cx, stream)?,
             Self::Trim(trim) => Reply::count(stream.trim(cx, *trim, None)?),
             Self::Delete(ids) => {
                 let count = count_if(ids, |id| stream.delete(cx, id))?;

@@ -1,7 +1,9 @@
 //! Commands on strings.
 
+mod bounded;
 mod subsequence;
 
+pub use bounded::{BoundedIncrement, Bounds};
 pub use subsequence::SubsequenceOutput;
 
 use super::chunks::{Editor, len_of, read, read_all, read_integer, string};
@@ -16,7 +18,7 @@ use crate::command::notification::EventClass;
 use crate::command::reply::{CommandError, Reply, Versioned};
 use crate::command::sizes::Limit;
 use crate::key::ValueType;
-use crate::version::Since::Always;
+use crate::version::Since::{Always, V10};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -68,6 +70,16 @@ pub enum StringCommand {
     IncrementFloat { key: Bytes, by: Bytes },
     /// Finds the longest common subsequence of two values (`LCS`). A missing key is an empty value.
     Subsequence { keys: [Bytes; 2], output: SubsequenceOutput },
+    /// Sets several values and their expiry, whatever the keys hold, and replies with 1. Replies with 0 and sets none if
+    /// `mode` excludes any of the keys.
+    PutManyExpiring {
+        #[serde(deserialize_with = "shared::entries")]
+        entries: Vec<(Bytes, Bytes)>,
+        mode: PutMode,
+        expiry: Expiry,
+    },
+    /// Adds to a number within bounds. Replies with an array of its new value and of what was added.
+    IncrementWithin { key: Bytes, increment: Box<BoundedIncrement> },
 }
 
 /// Whether a put requires the key to exist or to be absent.
@@ -151,6 +163,12 @@ impl StringCommand {
                 let usage = if *only_if_none_exists { Usage::Write } else { Usage::Overwrite };
                 (Always, Keys::Entries(entries), usage, CostModel::SMALL, false)
             }
+            Self::PutManyExpiring { entries, expiry, .. } => {
+                (V10, Keys::Entries(entries), Usage::Write, CostModel::SMALL, expiry.is_time())
+            }
+            Self::IncrementWithin { key, increment } => {
+                (V10, Keys::one(key), Usage::Update, increment.cost(), increment.expiry.is_time())
+            }
             Self::Read { key } | Self::ReadPart { key, .. } => {
                 (Always, Keys::one(key), Usage::Read, CostModel::RETURNS, false)
             }
@@ -199,6 +217,8 @@ impl StringCommand {
         match self {
             Self::Put(command) => put(cx, command),
             Self::PutMany { entries, only_if_none_exists } => put_many(cx, entries, *only_if_none_exists),
+            Self::PutManyExpiring { entries, mode, expiry } => put_many_expiring(cx, entries, *mode, *expiry),
+            Self::IncrementWithin { key, increment } => increment.evaluate(cx, key),
             Self::Read { key } => reply_with(cx, key, string(cx, key)?),
             Self::ReadMany { keys } => {
                 let read = |key: &Bytes| reply_with(cx, key, cx.lookup(key)?.and_then(|it| it.of_string().ok()));
@@ -295,6 +315,35 @@ fn put_many(cx: &mut Evaluation<'_>, entries: &[(Bytes, Bytes)], only_if_none_ex
         cx.notify(EventClass::String, "set", key);
     }
     Ok(if only_if_none_exists { Reply::Integer(1) } else { Reply::Written(cx.context.revision) })
+}
+
+fn put_many_expiring(cx: &mut Evaluation<'_>, entries: &[(Bytes, Bytes)], mode: PutMode, expiry: Expiry) -> Evaluated {
+    entries.iter().try_for_each(|(_, value)| cx.check_value_len(value.len() as u64))?;
+    for (key, _) in entries.iter().take_while(|_| mode != PutMode::Upsert) {
+        if cx.lookup(key)?.is_some() == (mode == PutMode::Create) {
+            return Ok(Reply::Integer(0));
+        }
+    }
+    let now_ms = cx.context.now_ms;
+    let needs_old = expiry == Expiry::Keep || expiry.resolve(now_ms, None)?.is_none();
+    let mut latest: HashMap<&Bytes, &Bytes> = entries.iter().map(|(key, value)| (key, value)).collect();
+    for (key, _) in entries {
+        let (value, old) = (latest.remove(key), if needs_old { cx.lookup(key)? } else { None });
+        let Some(expires_at_ms) = expiry.resolve(now_ms, old)? else {
+            if value.is_some() && old.is_some() {
+                cx.delete(key)?;
+                cx.notify(EventClass::Generic, "del", key);
+            }
+            continue;
+        };
+        value.map(|value| cx.put(key, ValueType::String, value.clone(), expires_at_ms)).transpose()?;
+        // Unlike `SET`, Redis reports the expiry first.
+        if expiry.is_time() {
+            cx.notify(EventClass::Generic, "expire", key);
+        }
+        cx.notify(EventClass::String, "set", key);
+    }
+    Ok(Reply::Integer(1))
 }
 
 /// Writes at `offset`, or appends. Unlike an empty append, an empty write changes nothing.

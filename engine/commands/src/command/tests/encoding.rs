@@ -7,13 +7,16 @@ mod collections;
 mod sorted_set;
 mod stream;
 
+use crate::command::HashCommand;
+use crate::command::cache::{Cache, CacheDeclaration, CachePattern};
 use crate::command::family::bitmap::{BitOperator, BitRange, BitUnit, Field, FieldAction, FieldEncoding, Overflow};
 use crate::command::family::delivery::{DeliveryRecord, DeliverySlot, Keep};
+use crate::command::family::hash::HashOperation;
 use crate::command::family::keyspace::{ExpiryRule, Property, TimeForm};
 use crate::command::family::list::ListOperation;
 use crate::command::family::list::Side;
 use crate::command::family::migration::{ChangedKeys, Difference, Page};
-use crate::command::family::string::SubsequenceOutput;
+use crate::command::family::string::{BoundedIncrement, Bounds, SubsequenceOutput};
 use crate::command::restore_point::{self, Cause, Change, Deletion, PointNote};
 use crate::command::{
     Action, Apply, BitmapCommand, Command, Condition, DatabaseCommand, DeliveryCommand, DumpCommand, Effect, Expiry,
@@ -88,6 +91,19 @@ pub(super) fn samples() -> Vec<Command> {
     all.push(DeliveryCommand::TakeJob { keys: keys(), keep, side: Side::Right, slot, names_key: false }.into());
     all.push(KeyspaceCommand::Inspect { key: key(), property: Property::Revision }.into());
     all.extend(notes(other).map(|note| Action::Note(note.into()).into()));
+    let patterns = vec![CachePattern { database: Some(other), glob: "k*".into() }];
+    all.push(CacheDeclaration { replica: 2, cache: Some(Arc::new(Cache { patterns, limit: 300 })) }.into());
+    all.push(KeyspaceCommand::Evict { key: key(), revision: Revision::from_raw(7) }.into());
+    let (entries, mode, expiry) = (vec![(key(), "value".into())], PutMode::Update, Expiry::InMs(500));
+    all.push(StringCommand::PutManyExpiring { entries: entries.clone(), mode, expiry }.into());
+    let operation = HashOperation::SetExpiringIf { entries, expiry, mode, key_exists: true };
+    all.push(HashCommand { key: key(), operation }.into());
+    let floats = Bounds::Float { by: "0.5".into(), min: None, max: Some("3".into()) };
+    for bounds in [Bounds::Integer { by: 1, min: -2, max: 3 }, floats] {
+        let increment = Box::new(BoundedIncrement { bounds, saturates: true, expiry, keeps_expiry: false });
+        all.push(StringCommand::IncrementWithin { key: key(), increment }.into());
+    }
+    all.extend(stream::of_version_10().into_iter().map(Command::from));
     all
 }
 

@@ -45,12 +45,15 @@ proptest! {
                 // A hash whose fields have all expired gets `hexpired` and `del` instead.
                 let is_replaced = old.is_some() && !was_visible && old != new;
                 let is_emptied = is_replaced && names.first().is_some_and(|name| name == "hexpired");
-                assert_eq!(count(&["expired"]), usize::from(is_replaced && !is_emptied), "{what}");
+                // As in Redis, another type replaces such a hash without any event.
+                let is_silent = old.is_some_and(|it| !(1..=context.now_ms).contains(&it.expires_at_ms))
+                    && new.is_some_and(|it| it.value_type != ValueType::Hash);
+                assert_eq!(count(&["expired"]), usize::from(is_replaced && !is_emptied && !is_silent), "{what}");
                 let mut exists = was_visible || is_emptied;
                 for (index, name) in names.iter().enumerate() {
                     // As in Redis, these create their destination anew, without a `del`.
                     let replaces = names.get(index + 1).is_some_and(|next| ["rename_to", "copy_to", "restore"].contains(&next.as_ref()));
-                    if ["new", "del", "rename_from", "move_from"].contains(&name.as_ref()) {
+                    if ["new", "del", "evicted", "rename_from", "move_from"].contains(&name.as_ref()) {
                         assert!(if name == "new" { !exists || replaces } else { exists }, "{what}");
                         exists = name == "new";
                     }

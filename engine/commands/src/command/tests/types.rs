@@ -29,7 +29,10 @@ fn only_commands_that_need_another_type_fail() {
             Action::String(StringCommand::Put(put)) => put.return_previous || put.condition.iter().any(compares_value),
             // `LCS` has an error of its own.
             Action::String(
-                StringCommand::PutMany { .. } | StringCommand::ReadMany { .. } | StringCommand::Subsequence { .. },
+                StringCommand::PutMany { .. }
+                | StringCommand::PutManyExpiring { .. }
+                | StringCommand::ReadMany { .. }
+                | StringCommand::Subsequence { .. },
             ) => false,
             Action::String(_) | Action::Bitmap(_) | Action::HyperLogLog(_) | Action::List(_) | Action::Set(_) => true,
             Action::SortedSet(_) | Action::Geo(_) | Action::Sort(_) | Action::Stream(_) => true,
@@ -38,6 +41,7 @@ fn only_commands_that_need_another_type_fail() {
             Action::Dump(_) => false,
             Action::Publish(_)
             | Action::Note(_)
+            | Action::DeclareCache(_)
             | Action::Finalize(_)
             | Action::SetNotifications(_)
             | Action::ChangeOwnership(_) => false,

@@ -110,7 +110,10 @@ impl Execution<'_> {
                     None => Vec::new(),
                 })?
             }
-            Op::SetExpiring { entries, expiry, mode } => self.set_expiring(key, entries, *expiry, *mode)?,
+            Op::SetExpiringIf { key_exists, .. } if *key_exists != self.get(key).is_some() => Reply::Integer(0),
+            Op::SetExpiring { entries, expiry, mode } | Op::SetExpiringIf { entries, expiry, mode, .. } => {
+                self.set_expiring(key, entries, *expiry, *mode)?
+            }
             Op::SetExpiry { fields, expiry, rule } => {
                 self.expires_at(*expiry, None)?;
                 integers(Vec::from_iter(fields.iter().map(|field| self.expire_field(key, field, *expiry, *rule))))

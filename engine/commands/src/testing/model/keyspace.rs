@@ -15,6 +15,7 @@ pub(super) fn names(command: &KeyspaceCommand) -> Vec<&Bytes> {
         | KeyspaceCommand::Purge { keys }
         | KeyspaceCommand::Exists { keys } => keys.iter().collect(),
         KeyspaceCommand::DeleteIf { key, .. }
+        | KeyspaceCommand::Evict { key, .. }
         | KeyspaceCommand::TimeToLive { key, .. }
         | KeyspaceCommand::SetExpiry { key, .. }
         | KeyspaceCommand::Inspect { key, .. } => vec![key],
@@ -44,6 +45,10 @@ impl Execution<'_> {
             KeyspaceCommand::Purge { keys } => {
                 keys.iter().filter_map(|key| self.model.entries.remove(&self.key(key))).count() as i64
             }
+            KeyspaceCommand::Evict { key, revision } => match self.get(key) {
+                Some(record) if record.revision == *revision => self.remove_visible(key),
+                _ => 0,
+            },
             KeyspaceCommand::Exists { keys } => keys.iter().filter_map(|key| self.get(key)).count() as i64,
             KeyspaceCommand::Read { keys, .. } => {
                 let read = |key| match self.get(key) {

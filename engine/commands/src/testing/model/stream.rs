@@ -2,8 +2,8 @@
 
 use super::{Checked, Execution, Portion, fail};
 use crate::command::family::stream::{
-    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, ReadPosition, Reader, StreamId as Id,
-    StreamOperation as Op, Trim,
+    Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Keep, NewId, ReadPosition, Reader, References, Removal,
+    StreamId as Id, StreamOperation as Op, Trim,
 };
 use crate::command::{CommandError, Context, Form, Item, Order, Reply, Sequence, StreamCommand};
 use crate::key::ValueType;
@@ -49,6 +49,8 @@ pub(super) fn names(command: &StreamCommand) -> Vec<&Bytes> {
     match command {
         StreamCommand::One { key, .. } => vec![key],
         StreamCommand::Read { keys, .. }
+        | StreamCommand::ReadClaiming { keys, .. }
+        | StreamCommand::ProbeClaiming { keys, .. }
         | StreamCommand::LastIds { keys }
         | StreamCommand::Probe { keys, .. }
         | StreamCommand::MissingConsumers { keys, .. }
@@ -138,6 +140,37 @@ impl Execution<'_> {
                 }
                 if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) }
             }
+            StreamCommand::ReadClaiming { keys, after, count, claimer } => {
+                let (mut found, mut portion, reader) = (Vec::new(), setting.portion, &claimer.0);
+                for (key, after) in keys.iter().zip(after) {
+                    let stream = copies.entry(key).or_insert(load(key)?);
+                    if !stream.groups.contains_key(&reader.group) {
+                        return no_group(NO_GROUP_TO_READ, key, &reader.group);
+                    }
+                    let entries = match *valid(after)? {
+                        ReadPosition::After(id) => {
+                            let ids = stream.deliver(reader, Some(id), *count, setting, &mut portion);
+                            ids.map(|ids| stream.show(&ids, *count))
+                        }
+                        _ => stream.deliver_claiming(claimer, *count, setting, &mut portion),
+                    };
+                    found.extend(entries.map(|entries| (Reply::Bytes(key.clone()), entries)));
+                }
+                if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) }
+            }
+            StreamCommand::ProbeClaiming { keys, group, min_idle_ms } => {
+                let counts = keys.iter().map(|key| {
+                    let stream = load(key)?;
+                    let Some(state) = stream.groups.get(group) else { return no_group(NO_GROUP_TO_READ, key, group) };
+                    let oldest = stream.by_age(group).first().map(|(at_ms, _)| self.context.now_ms - at_ms);
+                    Ok(match (stream.after(state.last, u64::MAX), oldest) {
+                        (None, Some(idle_ms)) if idle_ms >= *min_idle_ms => Reply::Integer(1),
+                        (None, Some(idle_ms)) => Reply::Integer(idle_ms as i64 - *min_idle_ms as i64),
+                        (new, _) => len(new.unwrap_or_default()),
+                    })
+                });
+                Reply::Array(counts.collect::<Checked<_>>()?)
+            }
             StreamCommand::LastIds { keys } => {
                 Reply::Array(keys.iter().map(|key| Ok(text(load(key)?.last))).collect::<Checked<_>>()?)
             }
@@ -176,13 +209,21 @@ impl Stream {
     fn execute(&mut self, key: &Bytes, exists: bool, operation: &Op, setting: Setting) -> Checked {
         let context = setting.context;
         Ok(match operation {
-            Op::Add { only_if_exists: true, .. } if !exists => Reply::Null,
+            Op::Add { only_if_exists: true, .. } | Op::AddWith { only_if_exists: true, .. } if !exists => Reply::Null,
             Op::Add { id, fields, trim, .. } => {
                 (self.last, self.added) = (self.new_id(*id, context.now_ms)?, self.added + 1);
                 self.entries.insert(self.last, fields.iter().cloned().flat_map(<[Bytes; 2]>::from).collect());
                 trim.iter().for_each(|trim| drop(self.trim(*trim, Some(self.last), setting.portion)));
                 text(self.last)
             }
+            &Op::AddWith { id, ref fields, trim, references, only_if_exists } => {
+                let add = Op::Add { id, fields: fields.clone(), trim: None, only_if_exists };
+                let reply = self.execute(key, exists, &add, setting)?;
+                self.trim_with(trim, references, setting.portion);
+                reply
+            }
+            Op::TrimWith(trim, references) => self.trim_with(*trim, *references, setting.portion),
+            Op::Remove(removal) => self.remove(valid(removal)?, exists)?,
             Op::Trim(trim) => self.trim(*trim, None, setting.portion),
             Op::Delete(_) if !exists => Reply::Integer(0),
             Op::Delete(ids) => {
@@ -276,6 +317,88 @@ impl Stream {
             ids = Portion(portion.0.saturating_mul(6)).of(ids, |id| self.size(id));
         }
         len(ids.iter().filter_map(|id| self.entries.remove(id)))
+    }
+
+    /// Applies the rule for references to an entry, and returns whether that may be removed.
+    fn release(&mut self, id: Id, references: References) -> bool {
+        if references == References::Delete {
+            self.groups.values_mut().for_each(|group| _ = group.pending.remove(&id));
+        }
+        references != References::Respect
+            || self.groups.values().all(|it| id <= it.last && !it.pending.contains_key(&id))
+    }
+
+    fn trim_with(&mut self, trim: Trim, references: References, mut portion: Portion) -> Reply {
+        let mut count = 0;
+        for id in Vec::from_iter(self.entries.keys().copied()) {
+            let is_excess = match trim.keep {
+                Keep::Newest(kept) => self.entries.len() as u64 > kept,
+                Keep::From(first) => id < first,
+            };
+            if is_excess && trim.limit.is_none_or(|limit| count < limit && !portion.is_full()) {
+                portion.of([id], |id| self.delivered_size(id, b""));
+                count += u64::from(self.release(id, references) && self.entries.remove(&id).is_some());
+            }
+        }
+        Reply::count(count)
+    }
+
+    fn remove(&mut self, Removal { group, references, ids }: &Removal, exists: bool) -> Checked {
+        let exists = group.as_ref().map_or(exists, |name| self.groups.contains_key(name));
+        let mut results = Vec::new();
+        for id in ids {
+            results.push(Reply::Integer(match *id {
+                _ if !exists => -1,
+                None => fail("Invalid stream ID specified as stream command argument")?,
+                Some(id) => {
+                    match group.as_ref().and_then(|name| self.groups.get_mut(name)).map(|it| it.pending.remove(&id)) {
+                        Some(None) => -1,
+                        _ if !self.release(id, *references) => 2,
+                        _ if self.entries.remove(&id).is_some() => {
+                            self.max_deleted = self.max_deleted.max(id);
+                            1
+                        }
+                        Some(_) => 1,
+                        None => -1,
+                    }
+                }
+            }));
+        }
+        Ok(packed(results, u64::MAX))
+    }
+
+    /// Returns the times and ids of a group's pending entries that the stream still has, the oldest first.
+    fn by_age(&self, group: &Bytes) -> Vec<(u64, Id)> {
+        let pending = self.groups[group].pending.iter().filter(|(id, _)| self.entries.contains_key(id));
+        std::collections::BTreeSet::from_iter(pending.map(|(id, it)| (it.at_ms, *id))).into_iter().collect()
+    }
+
+    fn deliver_claiming(
+        &mut self,
+        (reader, min_idle_ms): &(Reader, u64),
+        count: u64,
+        setting: Setting,
+        portion: &mut Portion,
+    ) -> Option<Reply> {
+        let (now_ms, mut rows) = (setting.context.now_ms, Vec::new());
+        for (at_ms, id) in self.by_age(&reader.group) {
+            if now_ms - at_ms >= *min_idle_ms && (rows.len() as u64) < count && !portion.is_full() {
+                portion.of([id], |id| self.delivered_size(id, &reader.consumer));
+                let group = self.groups.get_mut(&reader.group)?;
+                let earlier = group.pending[&id].count;
+                group.pending.insert(id, Pending { owner: reader.consumer.clone(), at_ms: now_ms, count: earlier + 1 });
+                group.see(&reader.consumer, now_ms, true);
+                rows.push((id, [now_ms - at_ms, earlier]));
+            }
+        }
+        if let left @ 1.. = count - rows.len() as u64 {
+            rows.extend(
+                self.deliver(reader, None, left, setting, portion).into_iter().flatten().map(|id| (id, [0, 0])),
+            );
+        }
+        let row =
+            |(id, numbers): &(Id, [u64; 2])| Reply::Array([self.entry(*id), numbers.map(Reply::count).into()].concat());
+        (!rows.is_empty()).then(|| packed(rows.iter().map(row), count))
     }
 
     /// Returns the bytes of an entry, or 0 if there is none.

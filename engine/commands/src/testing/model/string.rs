@@ -3,13 +3,15 @@
 
 use super::{Checked, Execution, fail};
 use crate::command::family::keyspace::ExpiryRule;
-use crate::command::family::string::SubsequenceOutput;
-use crate::command::{CommandError, Expiry, Float, Put, PutMode, Reply, StringCommand, Unmet};
+use crate::command::family::string::{BoundedIncrement, Bounds, SubsequenceOutput};
+use crate::command::{CommandError, Expiry, Float, Form, Item, Put, PutMode, Reply, Sequence, StringCommand, Unmet};
 use bytes::Bytes;
 
 pub(super) fn names(command: &StringCommand) -> Vec<&Bytes> {
     match command {
-        StringCommand::PutMany { entries, .. } => entries.iter().map(|(key, _)| key).collect(),
+        StringCommand::PutMany { entries, .. } | StringCommand::PutManyExpiring { entries, .. } => {
+            entries.iter().map(|(key, _)| key).collect()
+        }
         StringCommand::ReadMany { keys } => keys.iter().collect(),
         StringCommand::Subsequence { keys, .. } => keys.iter().collect(),
         StringCommand::Put(Put { key, .. })
@@ -21,6 +23,7 @@ pub(super) fn names(command: &StringCommand) -> Vec<&Bytes> {
         | StringCommand::WritePart { key, .. }
         | StringCommand::Append { key, .. }
         | StringCommand::Increment { key, .. }
+        | StringCommand::IncrementWithin { key, .. }
         | StringCommand::IncrementFloat { key, .. } => vec![key],
     }
 }
@@ -37,6 +40,19 @@ impl Execution<'_> {
                 entries.iter().try_for_each(|(key, value)| self.set(key, value, 0))?;
                 Ok(if *only_if_none_exists { Reply::Integer(1) } else { Reply::Written(self.context.revision) })
             }
+            StringCommand::PutManyExpiring { entries, mode, expiry } => {
+                entries.iter().try_for_each(|(_, value)| self.check_len(value.len()))?;
+                let existing = entries.iter().filter_map(|(key, _)| self.get(key)).count();
+                if *mode == PutMode::Create && existing > 0 || *mode == PutMode::Update && existing < entries.len() {
+                    return Ok(Reply::Integer(0));
+                }
+                self.expires_at(*expiry, None)?;
+                for (key, value) in entries {
+                    self.put(&Put { expiry: *expiry, ..Put::new(PutMode::Upsert, key.clone(), value.clone()) })?;
+                }
+                Ok(Reply::Integer(1))
+            }
+            StringCommand::IncrementWithin { key, increment } => self.increment_within(key, increment),
             StringCommand::Read { key } => self.read(key),
             StringCommand::ReadMany { keys } => {
                 Ok(Reply::Array(keys.iter().map(|key| self.read(key).unwrap_or(Reply::Missing)).collect()))
@@ -75,6 +91,42 @@ impl Execution<'_> {
                 _ => fail("The specified keys must contain string values"),
             },
         }
+    }
+
+    fn increment_within(&mut self, key: &Bytes, increment: &BoundedIncrement) -> Checked {
+        let (new, reply) = match &increment.bounds {
+            &Bounds::Integer { by, min, max } => {
+                let old = i128::from(integer(&self.number(key)?).ok_or(CommandError::NotAnInteger)?);
+                let sum = old + i128::from(by);
+                let new = Some(sum.clamp(min.into(), max.into())).filter(|it| increment.saturates || *it == sum);
+                let Ok(added) = i64::try_from(new.unwrap_or(old) - old) else {
+                    return fail("applied increment would overflow");
+                };
+                let items = [new.unwrap_or(old) as i64, added].map(Item::Integer);
+                (new.map(|new| new.to_string()), Sequence::of(Form::Array, items))
+            }
+            Bounds::Float { by, min, max } => {
+                let valid = |text: &Bytes| Float::parse(text).expect("the model takes only valid options");
+                let Some(old) = Float::parse(&self.number(key)?) else { return fail("value is not a valid float") };
+                let Some(sum) = old.checked_add(valid(by)) else { return fail("value cannot be Infinity") };
+                let below = min.iter().map(valid).find(|min| min.exceeds(sum));
+                let bound = below.or(max.iter().map(valid).find(|max| sum.exceeds(*max)));
+                let new = bound.map_or(Some(sum), |bound| increment.saturates.then_some(bound));
+                let added = new.unwrap_or(old).checked_add(old.negated()).expect("the bounds are small");
+                let texts = [new.unwrap_or(old), added].map(|number| number.to_string());
+                let items = texts.iter().map(|text| Item::Decimal(text.as_bytes()));
+                (new.map(|new| new.to_string()), Sequence::of(Form::Array, items))
+            }
+        };
+        if let Some(new) = new {
+            let is_kept = increment.keeps_expiry && self.get(key).is_some_and(|record| record.expires_at_ms != 0);
+            let expiry = if is_kept { Expiry::Keep } else { increment.expiry };
+            match self.expires_at(expiry, self.get(key).as_ref())? {
+                Some(expires_at_ms) => self.set(key, new.as_bytes(), expires_at_ms)?,
+                None => _ = self.remove_visible(key),
+            }
+        }
+        Ok(reply.into())
     }
 
     fn read(&self, key: &Bytes) -> Checked {

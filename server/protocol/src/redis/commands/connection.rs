@@ -5,7 +5,7 @@ use crate::redis::arguments::{ArgumentReader, is_keyword};
 use crate::redis::error::{invalid, quote};
 use crate::redis::request::{ClientAttribute, Credentials, Hello, Password, ReplyMode};
 use crate::redis::rules::{AFTER_ALL, AT_ONCE, InMulti, LOCAL, REPORT, Rules, WaitsFor};
-use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_5, V0_6};
+use crate::redis::table::Release::{self, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7};
 use crate::redis::table::{CommandSpec, Flags, Requested, Row, Secrets};
 use crate::redis::{ConnectionRequest, LocalRequest, RequestError, ServerQuery};
 use crate::resp::{Frame, ProtocolVersion, parse_integer};
@@ -77,6 +77,11 @@ const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
         LOCAL,
         "Reports the client library.",
         client_setinfo,
+    ),
+    row(V0_7, "client|capa capability [capability ...]", -3, ANY_TIME).runs(
+        LOCAL,
+        "Accepted, but has no effect.",
+        accept,
     ),
     row(V0_2, "client|no-evict <ON|OFF>", 3, ANY_TIME)
         .runs(LOCAL, "Accepted, but has no effect.", accept_switch)

@@ -55,8 +55,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     .on_key("Returns the values of fields, and changes their expiry.", |reader| on_key(reader, get)),
     row(
         V0_6,
-        "hsetex key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|\
-         KEEPTTL] FIELDS numfields field value [field value ...]",
+        "hsetex key [NX|XX] [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|\
+         PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
         -6,
         FAST_WRITE,
     )
@@ -178,9 +178,13 @@ fn get(reader: ArgumentReader) -> Result<Op, RequestError> {
 }
 
 fn set(reader: ArgumentReader) -> Result<Op, RequestError> {
-    let (mut expiry, mut mode) = (None, None);
+    let (mut expiry, mut mode, mut key_exists) = (None, None, None);
     let count = |reader: &mut ArgumentReader| Ok(2 * field_count(reader)?);
     let words = reader.fields_and_options(count, |reader, word| {
+        // Only Valkey has these two.
+        if let Some(new) = keyword(word, &[("NX", false), ("XX", true)]) {
+            return if key_exists.replace(new) == Some(!new) { Err(RequestError::Syntax) } else { Ok(true) };
+        }
         match keyword(word, &[("FNX", PutMode::Create), ("FXX", PutMode::Update)]) {
             Some(new) if mode.replace(new).is_none() => Ok(true),
             Some(_) => Err(invalid("Only one of FXX or FNX arguments can be specified")),
@@ -188,5 +192,9 @@ fn set(reader: ArgumentReader) -> Result<Op, RequestError> {
         }
     })?;
     let entries = words.as_chunks().0.iter().map(|[field, value]| (field.clone(), value.clone())).collect();
-    Ok(Op::SetExpiring { entries, expiry: expiry.unwrap_or(Expiry::Never), mode: mode.unwrap_or(PutMode::Upsert) })
+    let (expiry, mode) = (expiry.unwrap_or(Expiry::Never), mode.unwrap_or(PutMode::Upsert));
+    Ok(match key_exists {
+        None => Op::SetExpiring { entries, expiry, mode },
+        Some(key_exists) => Op::SetExpiringIf { entries, expiry, mode, key_exists },
+    })
 }

@@ -1,15 +1,16 @@
 //! Commands on streams and consumer groups, such as `XADD`, `XREADGROUP` and `XINFO`.
 
 use super::{CHANGE, FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, block, execute};
-use crate::redis::arguments::{ArgumentReader, integer, is_keyword};
+use crate::redis::arguments::{ArgumentReader, integer, is_keyword, keyword};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, READS_SECOND, Search, WRITES_SECOND};
-use crate::redis::table::Release::{self, V0_3};
+use crate::redis::table::Release::{self, V0_3, V0_7};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use crate::redis::{Awaited, RequestError, Sources, quote};
+use bytes::Bytes;
 use skink_commands::command::family::stream::{
     Claim, Deferred, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress,
-    ReadPosition, Reader, StreamId, StreamOperation as Op, Trim,
+    ReadPosition, Reader, References, Removal, StreamId, StreamOperation as Op, Trim,
 };
 use skink_commands::command::{Order, StreamCommand};
 use std::time::Duration;
@@ -23,16 +24,29 @@ const fn row(since: Release, usage: &'static str, arity: i32, flags: Flags) -> R
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(
         V0_3,
-        "xadd key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|entry-id> field value \
-         [field value ...]",
+        "xadd key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|entry-id> \
+         field value [field value ...]",
         -5,
         FAST_WRITE,
     )
     .on_key("Appends an entry.", |reader| on_key(reader, xadd)),
-    row(V0_3, "xtrim key <MAXLEN|MINID> [=|~] threshold [LIMIT count]", -4, CHANGE)
+    row(V0_3, "xtrim key <MAXLEN|MINID> [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]", -4, CHANGE)
         .on_key("Removes the oldest entries.", |reader| on_key(reader, xtrim)),
     row(V0_3, "xdel key entry-id [entry-id ...]", -3, FAST_CHANGE)
         .on_key("Removes entries.", |reader| on_key(reader, |reader| Ok(Op::Delete(ids(reader))))),
+    row(V0_7, "xdelex key [KEEPREF|DELREF|ACKED] IDS numids entry-id [entry-id ...]", -5, FAST_CHANGE)
+        .on_key("Removes entries, with regard to the groups that need them.", |reader| {
+            on_key(reader, |reader| Ok(Op::Remove(defer(removal(reader, None)))))
+        }),
+    row(V0_7, "xackdel key group [KEEPREF|DELREF|ACKED] IDS numids entry-id [entry-id ...]", -6, FAST_CHANGE).on_key(
+        "Acknowledges pending entries, and removes them.",
+        |reader| {
+            on_key(reader, |mut reader| {
+                let group = reader.next();
+                Ok(Op::Remove(defer(removal(reader, group))))
+            })
+        },
+    ),
     row(V0_3, "xsetid key last-id [ENTRIESADDED count] [MAXDELETEDID entry-id]", -3, FAST_WRITE)
         .on_key("Sets the last id.", |reader| on_key(reader, xsetid)),
     row(V0_3, "xlen key", 2, FAST_READ)
@@ -54,8 +68,8 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     ),
     row(
         V0_3,
-        "xreadgroup GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] entry-id \
-         [entry-id ...]",
+        "xreadgroup GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS \
+         key [key ...] entry-id [entry-id ...]",
         -7,
         CHANGE.and(Flags::BLOCKING),
     )
@@ -187,12 +201,36 @@ fn interval(first: &[u8], last: &[u8]) -> Checked<Interval> {
     Ok(Interval { first: bound(first, Order::Ascending)?, last: bound(last, Order::Descending)? })
 }
 
+/// Takes `KEEPREF`, `DELREF` or `ACKED` if it is next and none has been taken. Returns whether it did.
+fn take_references(reader: &mut ArgumentReader, references: &mut Option<References>) -> bool {
+    let meanings = [("KEEPREF", References::Keep), ("DELREF", References::Delete), ("ACKED", References::Respect)];
+    let found = reader.peek(0).filter(|_| references.is_none()).and_then(|word| keyword(word, &meanings));
+    found.is_some_and(|found| references.replace(found).is_none() && reader.next().is_some())
+}
+
+/// Parses the options of `XDELEX` or `XACKDEL`.
+fn removal(mut reader: ArgumentReader, group: Option<Bytes>) -> Checked<Removal> {
+    let (mut references, mut texts) = (None, None);
+    while reader.len() > 0 {
+        if option(&mut reader, "IDS") {
+            let count = reader.at_least(1, "Number of IDs must be a positive integer")?;
+            let too_few = |_| invalid("The `numids` parameter must match the number of arguments");
+            texts = Some(reader.take(count).map_err(too_few)?);
+        } else if !take_references(&mut reader, &mut references) {
+            return Err(RequestError::Syntax);
+        }
+    }
+    let ids = texts.ok_or(invalid("IDS option is required"))?.iter().map(|text| id(text).ok()).collect();
+    Ok(Removal { group, references: references.unwrap_or(References::Keep), ids })
+}
+
 /// The options that `XADD` and `XTRIM` share.
 #[derive(Default)]
 struct TrimOptions {
     keep: Option<Keep>,
     is_approximate: bool,
     limit: Option<u64>,
+    references: Option<References>,
 }
 
 impl TrimOptions {
@@ -211,14 +249,14 @@ impl TrimOptions {
                 });
             } else if option(reader, "LIMIT") {
                 self.limit = Some(unsigned(reader, "The LIMIT argument must be >= 0.")?);
-            } else {
+            } else if !take_references(reader, &mut self.references) {
                 return Ok(());
             }
         }
     }
 
     /// Checks the combination of the options. Returns `None` if they ask for no trim.
-    fn finish(self) -> Checked<Option<Trim>> {
+    fn finish(&self) -> Checked<Option<Trim>> {
         if self.keep.is_none() && self.limit > Some(0) {
             return Err(invalid("syntax error, LIMIT cannot be used without specifying a trimming strategy"));
         } else if self.limit.is_some() && !self.is_approximate {
@@ -245,7 +283,10 @@ fn xadd(mut reader: ArgumentReader) -> Checked<Op> {
     if id == NewId::Exact(StreamId::ZERO) {
         return Err(invalid("The ID specified in XADD must be greater than 0-0"));
     }
-    Ok(Op::Add { id, fields, trim, only_if_exists })
+    Ok(match (trim, options.references) {
+        (None, _) | (_, None | Some(References::Keep)) => Op::Add { id, fields, trim, only_if_exists },
+        (Some(trim), Some(references)) => Op::AddWith { id, fields, trim, references, only_if_exists },
+    })
 }
 
 fn xtrim(mut reader: ArgumentReader) -> Checked<Op> {
@@ -253,7 +294,8 @@ fn xtrim(mut reader: ArgumentReader) -> Checked<Op> {
     options.take(&mut reader).and_then(|()| reader.end())?;
     // `LIMIT 0` alone gets the error for a missing strategy, not that of `finish`.
     let trim = if (options.keep, options.limit) == (None, Some(0)) { None } else { options.finish()? };
-    trim.map(Op::Trim).ok_or(invalid("syntax error, XTRIM must be called with a trimming strategy"))
+    let trim = trim.ok_or(invalid("syntax error, XTRIM must be called with a trimming strategy"))?;
+    Ok(options.references.filter(|it| *it != References::Keep).map_or(Op::Trim(trim), |it| Op::TrimWith(trim, it)))
 }
 
 fn xsetid(mut reader: ArgumentReader) -> Checked<Op> {
@@ -283,6 +325,7 @@ fn xrange(mut reader: ArgumentReader, order: Order) -> Checked<Op> {
 fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
     // `timeout` is `None` without `BLOCK`, and `Some(None)` to wait for ever. `names` are the group and the consumer.
     let (mut count, mut timeout, mut names, mut acknowledges) = (u64::MAX, None, None, true);
+    let mut min_idle_ms = None;
     let only_for_group = |name| match is_for_group {
         true => Ok(()),
         false => Err(invalid(format!("The {name} option is only supported by XREADGROUP. You called XREAD instead."))),
@@ -295,6 +338,10 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
             count = or_all(or_zero(reader.integer()?));
         } else if reader.len() > 2 && reader.take_keyword("GROUP") {
             names = only_for_group("GROUP").map(|()| reader.next().zip(reader.next()))?;
+        } else if option(&mut reader, "CLAIM") {
+            only_for_group("CLAIM")?;
+            let ms = reader.integer().map_err(|_| invalid("min-idle-time is not an integer or out of range"))?;
+            min_idle_ms = Some(u64::try_from(ms).map_err(|_| invalid("min-idle-time must be a positive integer"))?);
         } else if reader.take_keyword("NOACK") {
             acknowledges = only_for_group("NOACK").map(|()| false)?;
         } else {
@@ -318,11 +365,17 @@ fn xread(mut reader: ArgumentReader, is_for_group: bool) -> Parsed {
     // With an invalid ID, or one that asks for a consumer's history, there is a reply in any state.
     let (awaited, may_wait) = match &reader {
         None => (Awaited::Entry, after.iter().all(Result::is_ok)),
-        Some(reader) => {
-            (Awaited::GroupEntry(reader.group.clone()), after.iter().all(|id| *id == Ok(ReadPosition::New)))
-        }
+        Some(reader) => (
+            Awaited::GroupEntry { group: reader.group.clone(), min_idle_ms },
+            after.iter().all(|id| *id == Ok(ReadPosition::New)),
+        ),
     };
-    let command = |keys| StreamCommand::Read { keys, after, count, reader };
+    let command = |keys| match (reader, min_idle_ms) {
+        (Some(reader), Some(ms)) => {
+            StreamCommand::ReadClaiming { keys, after, count, claimer: Box::new((*reader, ms)) }
+        }
+        (reader, _) => StreamCommand::Read { keys, after, count, reader },
+    };
     match timeout {
         Some(timeout) if may_wait => block(command(keys.clone()), Sources { keys, awaited, demand: count, timeout }),
         _ => execute(command(keys)),

@@ -2,14 +2,14 @@
 
 use super::{FAST_CHANGE, FAST_READ, FAST_WRITE, READ, WRITE, execute};
 use crate::redis::RequestError;
-use crate::redis::arguments::{ArgumentReader, is_keyword, time_form, value_condition};
+use crate::redis::arguments::{ArgumentReader, integer, is_keyword, time_form, value_condition};
 use crate::redis::error::invalid;
 use crate::redis::key_specs::{KeySpec, READS_ALL};
-use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::Release::{self, V0_2, V0_7};
 use crate::redis::table::{CommandSpec, Flags, Parsed, Row};
 use bytes::Bytes;
 use skink_commands::command::family::keyspace::TimeForm;
-use skink_commands::command::family::string::SubsequenceOutput;
+use skink_commands::command::family::string::{BoundedIncrement, Bounds, SubsequenceOutput};
 use skink_commands::command::{Expiry, Put, PutMode, StringCommand, Unmet};
 
 const WRITES_PAIRS: &[KeySpec] = &[KeySpec { step: 2, ..KeySpec::writes(1, -1) }];
@@ -59,11 +59,31 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         "Sets the values of keys if none of them exists.",
         |reader| put_many(reader, true),
     ),
+    row(
+        V0_7,
+        "msetex numkeys key value [key value ...] [NX|XX] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+        -4,
+        WRITE,
+    )
+    .on_keys(
+        &[KeySpec { step: 2, ..KeySpec::writes(1, 1).counted() }],
+        "Sets the values and the expiry of keys.",
+        msetex,
+    ),
     row(V0_2, "incr key", 2, FAST_WRITE).on_key("Adds one to a number.", |reader| increment(reader, 1)),
     row(V0_2, "decr key", 2, FAST_WRITE).on_key("Subtracts one from a number.", |reader| increment(reader, -1)),
     row(V0_2, "incrby key increment", 3, FAST_WRITE).on_key("Adds to a number.", incrby),
     row(V0_2, "decrby key decrement", 3, FAST_WRITE).on_key("Subtracts from a number.", decrby),
     row(V0_2, "incrbyfloat key float", 3, FAST_WRITE).on_key("Adds to a decimal number.", incrbyfloat),
+    row(
+        V0_7,
+        "increx key [BYFLOAT float|BYINT increment] [SATURATE] [LBOUND min] [UBOUND max] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] [ENX]",
+        -2,
+        FAST_WRITE,
+    )
+    .on_key("Adds to a number within bounds, and sets its expiry.", increx),
     row(V0_2, "append key value", 3, FAST_WRITE).on_key("Appends to a value.", append),
     row(V0_2, "strlen key", 2, FAST_READ).on_key("Returns the length of a value in bytes.", strlen),
     row(V0_2, "getrange key start end", 4, READ).on_key("Returns part of a value.", getrange),
@@ -186,6 +206,71 @@ impl ExpiryOption {
 
 fn put_many(reader: ArgumentReader, only_if_none_exists: bool) -> Parsed {
     execute(StringCommand::PutMany { entries: reader.pairs()?.into_vec(), only_if_none_exists })
+}
+
+fn msetex(mut reader: ArgumentReader) -> Parsed {
+    let count = reader.integer().ok().filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(invalid("invalid numkeys value"))?.unsigned_abs();
+    let words = reader.take(2 * count).map_err(|_| invalid("wrong number of key-value pairs"))?;
+    let (mut mode, mut expiry) = (PutMode::Upsert, ExpiryOption::default());
+    while let Some(option) = reader.next() {
+        if is_keyword(&option, "NX") && mode != PutMode::Update {
+            mode = PutMode::Create;
+        } else if is_keyword(&option, "XX") && mode != PutMode::Create {
+            mode = PutMode::Update;
+        } else if is_keyword(&option, "KEEPTTL") {
+            expiry.set(ExpiryOption::Other)?;
+        } else {
+            expiry.set_time(&option, &mut reader)?;
+        }
+    }
+    let entries = words.as_chunks().0.iter().map(|[key, value]| (key.clone(), value.clone())).collect();
+    let expiry = expiry.value(&reader, Expiry::Keep)?.unwrap_or(Expiry::Never);
+    execute(StringCommand::PutManyExpiring { entries, mode, expiry })
+}
+
+/// No option may be repeated. The numbers of `BYFLOAT` are checked when the command is evaluated.
+fn increx(mut reader: ArgumentReader) -> Parsed {
+    let (key, mut expiry) = (reader.required()?, ExpiryOption::default());
+    let (mut by_integer, mut by_float, mut min, mut max) = (None, None, None, None);
+    let (mut saturates, mut keeps_expiry) = (false, false);
+    let number =
+        |text: &[u8], name| integer(text).map_err(|_| invalid(format!("{name} is not an integer or out of range")));
+    while let Some(option) = reader.next() {
+        let has_amount = by_integer.is_some() || by_float.is_some();
+        match (&option[..], &expiry) {
+            (word, _) if is_keyword(word, "BYINT") && !has_amount => {
+                by_integer = Some(number(&reader.required()?, "Increment")?);
+            }
+            (word, _) if is_keyword(word, "BYFLOAT") && !has_amount => by_float = Some(reader.required()?),
+            (word, _) if is_keyword(word, "LBOUND") && min.is_none() => min = Some(reader.required()?),
+            (word, _) if is_keyword(word, "UBOUND") && max.is_none() => max = Some(reader.required()?),
+            (word, _) if is_keyword(word, "SATURATE") && !saturates => saturates = true,
+            (word, ExpiryOption::None | ExpiryOption::Time(..)) if is_keyword(word, "ENX") && !keeps_expiry => {
+                keeps_expiry = true;
+            }
+            (word, ExpiryOption::None) if is_keyword(word, "PERSIST") && !keeps_expiry => expiry = ExpiryOption::Other,
+            (word, ExpiryOption::None) => expiry.set_time(word, &mut reader)?,
+            _ => return Err(RequestError::Syntax),
+        }
+    }
+    let bounds = match by_float {
+        Some(by) => Bounds::Float { by, min, max },
+        None => {
+            let min = min.map_or(Ok(i64::MIN), |text| number(&text, "LBOUND"))?;
+            let max = max.map_or(Ok(i64::MAX), |text| number(&text, "UBOUND"))?;
+            if min > max {
+                return Err(invalid("LBOUND can't be greater than UBOUND"));
+            }
+            Bounds::Integer { by: by_integer.unwrap_or(1), min, max }
+        }
+    };
+    if keeps_expiry && matches!(expiry, ExpiryOption::None) {
+        return Err(invalid("ENX flag requires an expiration"));
+    }
+    let expiry = expiry.value(&reader, Expiry::Never)?.unwrap_or(Expiry::Keep);
+    let increment = Box::new(BoundedIncrement { bounds, saturates, expiry, keeps_expiry });
+    execute(StringCommand::IncrementWithin { key, increment })
 }
 
 fn increment(mut reader: ArgumentReader, by: i64) -> Parsed {

@@ -17,6 +17,8 @@ pub(super) const STREAMS: &[(&str, &str)] = &[
     ("XDEL stream 1", ":1"),
     ("XAUTOCLAIM stream g c 0 - JUSTID", r#"["0-0" ["1-5"] ["1-0"]]"#),
     ("XACK stream g 1-0 1-5", ":1"),
+    ("XACKDEL stream g IDS 1 1-5", "[:-1]"),
+    ("XDELEX stream ACKED IDS 1 9", "[:2]"),
     ("XGROUP DELCONSUMER stream g c", ":0"),
     ("XINFO CONSUMERS stream g", "[]"),
     ("XGROUP DESTROY stream g", ":1"),

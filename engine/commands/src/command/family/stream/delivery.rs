@@ -6,6 +6,7 @@
 //!
 //! A `Portion` bounds the bytes that one command delivers. The command stops early once that is full.
 
+use super::claiming;
 use super::entries::Stream;
 use super::groups::{Activity, ConsumerGroup, Deliveries};
 use super::id::Path;
@@ -28,12 +29,14 @@ use std::collections::btree_map::{BTreeMap, Entry};
 const ATTEMPTS_PER_CLAIM: u64 = 10;
 
 /// Evaluates `XREADGROUP` for a `reader`, or `XREAD` if that is `None`. `after` has the position for each key.
+/// With `min_idle_ms`, the reader first claims the entries that have been pending for that long.
 pub(super) fn read(
     cx: &mut Evaluation<'_>,
     keys: &[Bytes],
     after: &[Deferred<ReadPosition>],
     count: u64,
     reader: Option<&Reader>,
+    min_idle_ms: Option<u64>,
 ) -> Evaluated {
     // A key may be named twice, and the second read must see what the first has changed.
     let (mut streams, mut found) = (BTreeMap::new(), Vec::new());
@@ -47,7 +50,11 @@ pub(super) fn read(
             let mut group = open_for_read(cx, stream, key, &reader.group)?;
             match *checked(after)? {
                 ReadPosition::After(id) => Some(reader.read_pending(cx, &mut group, id, count, &mut portion)?),
-                ReadPosition::New | ReadPosition::Last => reader.read_new(cx, &mut group, count, &mut portion)?,
+                _ if let Some(ms) = min_idle_ms => reader.read_claiming(cx, &mut group, count, ms, &mut portion)?,
+                ReadPosition::New | ReadPosition::Last => {
+                    let mut reply = Sequence::new(Form::Array);
+                    reader.read_new(cx, &mut group, count, &mut portion, (&mut reply, &[]))?.then_some(reply)
+                }
             }
         } else {
             let (ids, order, count) = match *checked(after)? {
@@ -108,33 +115,41 @@ pub(super) fn see_consumer(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]
 }
 
 /// Counts each stream's entries that are new to the group. This read tells the server when to execute the command.
-pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8]) -> Evaluated {
+pub(super) fn probe(cx: &mut Evaluation<'_>, keys: &[Bytes], group: &[u8], min_idle_ms: Option<u64>) -> Evaluated {
     let mut counts = Vec::new();
     for key in keys {
         let mut stream = Stream::open(cx, key)?;
-        let last_id = open_for_read(cx, &mut stream, key, group)?.last_id();
-        let new = Path::entries().ranks_of(cx, &mut stream.tree, Interval::after(last_id))?;
-        counts.push(Reply::count(new.end - new.start));
+        let mut group = open_for_read(cx, &mut stream, key, group)?;
+        let unread = Interval::after(group.last_id());
+        let new = Path::entries().ranks_of(cx, &mut group.stream.tree, unread)?;
+        let wait_ms = min_idle_ms.filter(|_| new.is_empty()).map(|ms| claiming::wait_ms(cx, &mut group, ms));
+        counts.push(match wait_ms.transpose()?.flatten() {
+            None => Reply::count(new.end - new.start),
+            Some(0) => Reply::Integer(1),
+            Some(ms) => Reply::Integer(-i64::try_from(ms).unwrap_or(i64::MAX)),
+        });
     }
     Ok(Reply::Array(counts))
 }
 
 impl Reader {
-    /// Delivers the entries after the group's last id (`>`). With `None`, for no entries, the reply omits the stream.
+    /// Delivers the entries after the group's last id (`>`), and appends them to a reply, each with `extra`.
+    /// Returns whether there are any. Otherwise the reply omits the stream.
     fn read_new(
         &self,
         cx: &mut Evaluation<'_>,
         group: &mut ConsumerGroup<'_, '_>,
         count: u64,
         portion: &mut Portion,
-    ) -> Evaluated<Option<Sequence>> {
+        (reply, extra): (&mut Sequence, &[Item<'_>]),
+    ) -> Evaluated<bool> {
         let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
         if portion.is_full() || !group.stream.has_entries_after(cx, last_id)? {
             group.register_consumer(cx, &self.consumer)?;
-            return Ok(None);
+            return Ok(false);
         }
         let (positions, mut pending) = (group.stream.positions(cx)?, Vec::new());
-        let entries = group.stream.range(cx, Interval::after(last_id), Order::Ascending, count, |id, len| {
+        group.stream.push_range(cx, (reply, extra), Interval::after(last_id), Order::Ascending, count, |id, len| {
             (last_id, entries_read) = (id, positions.after_read(last_id, id, entries_read));
             pending.extend(self.acknowledges.then_some(id));
             portion.take(len)
@@ -143,7 +158,25 @@ impl Reader {
         let activity = if pending.is_empty() { Activity::Attempt } else { Activity::Delivery };
         let (consumer, first) = (group.see_consumer(cx, &self.consumer, activity)?, Deliveries::first(cx));
         pending.into_iter().try_for_each(|id| group.assign(cx, id, (&self.consumer, consumer), first))?;
-        Ok(Some(entries))
+        Ok(true)
+    }
+
+    /// Claims idle entries, and then delivers new ones, which have been idle for no time and were never delivered.
+    fn read_claiming(
+        &self,
+        cx: &mut Evaluation<'_>,
+        group: &mut ConsumerGroup<'_, '_>,
+        count: u64,
+        min_idle_ms: u64,
+        portion: &mut Portion,
+    ) -> Evaluated<Option<Sequence>> {
+        let mut reply = Sequence::new(Form::Array);
+        self.claim_idle(cx, group, (count, min_idle_ms), portion, &mut reply)?;
+        let left = count - reply.elements() as u64;
+        if left > 0 {
+            self.read_new(cx, group, left, portion, (&mut reply, &[Item::Integer(0); 2]))?;
+        }
+        Ok((reply.elements() > 0).then_some(reply))
     }
 
     /// Delivers the consumer's own pending entries again. Returns at least one entry even if the portion is full,

@@ -199,6 +199,31 @@ impl<'a> Stream<'a> {
         Ok(bytes >= Trim::STEP_BYTES)
     }
 
+    /// Returns the id and the bytes of up to `count` entries.
+    pub(super) fn sizes(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        ids: Interval,
+        count: u64,
+    ) -> Evaluated<Vec<(StreamId, usize)>> {
+        let (path, mut sizes) = (Path::entries(), Vec::new());
+        let Range { start, end } = path.ranks_of(cx, &mut self.tree, ids)?;
+        self.walk(cx, start..start + count.min(end - start), Order::Ascending, |_, key, value| {
+            Ok(path.id_in(key).map(|id| sizes.push((id, value.len()))).map(|()| Walk::On))
+        })?;
+        Ok(sizes)
+    }
+
+    /// Removes entries as a trim does. The ids must ascend, and be close to each other.
+    pub(super) fn trim_listed(&mut self, cx: &mut Evaluation<'_>, ids: &[StreamId]) -> Evaluated<()> {
+        let Some((&first, &last)) = ids.first().zip(ids.last()) else { return Ok(()) };
+        let (path, mut ids) = (Path::entries(), ids.iter().copied().map(Some).peekable());
+        let ranks = path.ranks_of(cx, &mut self.tree, Interval { first, last })?;
+        let is_listed = |_: &mut Evaluation<'_>, key: &[u8], _: &[u8]| Ok(ids.next_if_eq(&path.id_in(key)).is_some());
+        self.counters.len -= self.tree.remove_if(cx, ranks, is_listed)?;
+        Ok(())
+    }
+
     /// Returns whether the entry existed.
     pub(super) fn delete(&mut self, cx: &mut Evaluation<'_>, id: StreamId) -> Evaluated<bool> {
         let existed = self.tree.remove(cx, &Path::entries().id(id))?;
@@ -235,18 +260,33 @@ impl<'a> Stream<'a> {
         ids: Interval,
         order: Order,
         count: u64,
-        mut visit: impl FnMut(StreamId, usize) -> Walk,
+        visit: impl FnMut(StreamId, usize) -> Walk,
     ) -> Evaluated<Sequence> {
-        let (path, mut reply) = (Path::entries(), Sequence::new(Form::Array));
+        let mut reply = Sequence::new(Form::Array);
+        self.push_range(cx, (&mut reply, &[]), ids, order, count, visit).map(|()| reply)
+    }
+
+    /// Appends such a [range](Stream::range) to a reply. The items of `extra` follow the fields of each entry.
+    pub(super) fn push_range(
+        &mut self,
+        cx: &mut Evaluation<'_>,
+        (reply, extra): (&mut Sequence, &[Item<'_>]),
+        ids: Interval,
+        order: Order,
+        count: u64,
+        mut visit: impl FnMut(StreamId, usize) -> Walk,
+    ) -> Evaluated<()> {
+        let path = Path::entries();
         let Range { start, end } = path.ranks_of(cx, &mut self.tree, ids)?;
         let count = count.min(end - start);
         let ranks = if order == Order::Ascending { start..start + count } else { end - count..end };
         self.walk(cx, ranks, order, |cx, key, value| {
             let Some(id) = path.id_in(key) else { return Ok(None) };
-            reply.push(cx, Item::Array(2))?;
-            Ok(push_entry(cx, &mut reply, id, Some(value))?.then(|| visit(id, value.len())))
-        })?;
-        Ok(reply)
+            reply.push(cx, Item::Array(2 + extra.len()))?;
+            let is_valid = push_entry(cx, reply, id, Some(value))?;
+            extra.iter().try_for_each(|item| reply.push(cx, *item))?;
+            Ok(is_valid.then(|| visit(id, value.len())))
+        })
     }
 
     /// Like [`Tree::walk`], but `visit` returns `None` for what it cannot decode.

@@ -3,7 +3,7 @@
 use super::{key, keys};
 use crate::command::family::stream::{
     Claim, DeliveryTime, GroupOperation as GroupOp, Interval, InvalidArguments, Keep, NewId, Progress, ReadPosition,
-    Reader, StreamId, StreamOperation as Op, Trim,
+    Reader, References, Removal, StreamId, StreamOperation as Op, Trim,
 };
 use crate::command::{Order, StreamCommand};
 
@@ -59,4 +59,20 @@ pub(super) fn samples() -> Vec<StreamCommand> {
     ];
     let operations = on_stream.into_iter().chain(on_group.map(|operation| Op::Group { name: "g".into(), operation }));
     operations.map(|operation| StreamCommand::one(key(), operation)).chain(others).collect()
+}
+
+pub(super) fn of_version_10() -> Vec<StreamCommand> {
+    let (trim, fields) = (Trim { keep: Keep::Newest(8), limit: Some(9) }, vec![("f".into(), "v".into())]);
+    let ids = vec![Some(StreamId { ms: 1, sequence: 2 }), None];
+    let operations = [
+        Op::Remove(Ok(Removal { group: Some("g".into()), references: References::Keep, ids })),
+        Op::AddWith { id: NewId::Automatic, fields, trim, references: References::Delete, only_if_exists: true },
+        Op::TrimWith(trim, References::Respect),
+    ];
+    let claimer = Box::new((Reader { group: "g".into(), consumer: "c".into(), acknowledges: true }, 6));
+    let others = [
+        StreamCommand::ReadClaiming { keys: vec![key()], after: vec![Ok(ReadPosition::New)], count: 5, claimer },
+        StreamCommand::ProbeClaiming { keys: keys(), group: "g".into(), min_idle_ms: 6 },
+    ];
+    operations.map(|operation| StreamCommand::one(key(), operation)).into_iter().chain(others).collect()
 }

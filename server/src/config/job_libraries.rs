@@ -142,7 +142,7 @@ const SIDEKIQ: Library = Library {
 const CELERY: Library = Library {
     layout: Layout::Messages,
     usual_keys: &[BINDINGS],
-    keys: "celery* *celery-task*-meta-* *chord-unlock-* *_kombu.binding.* *unacked *unacked_index *unacked_mutex",
+    keys: "celery* *celery-task*-meta-* *chord-unlock-* *_kombu.* *unacked *unacked_index *unacked_mutex",
     shared: Counts { active: &[Hash("unacked")], ..UNKNOWN },
     ..unmarked("Celery", &["celery*"])
 };

@@ -62,7 +62,16 @@ fn has_prefix_of_queue(key: &[u8], read: Read<'_>) -> bool {
         read(&[b"HEXISTS", &marker.concat(), MARKER.1.as_bytes()]) == Reply::Integer(1)
             || REGISTERED.iter().any(|glob| glob.matches(rest))
                 && read(&[b"TYPE", &registry.concat()]) == Reply::Status("set")
+            || is_queue_of_bull(prefix, read)
     })
+}
+
+/// Bull, unlike BullMQ, has no marker. A queue has a counter, and its jobs are in a list or a sorted set.
+fn is_queue_of_bull(prefix: &[u8], read: Read<'_>) -> bool {
+    let has = |name: &str, kind| read(&[b"TYPE", &[prefix, name.as_bytes()].concat()]) == Reply::Status(kind);
+    has("id", "string")
+        && (["wait", "active", "paused"].iter().any(|name| has(name, "list"))
+            || ["delayed", "completed", "failed"].iter().any(|name| has(name, "zset")))
 }
 
 fn has_contents_of_jobs(key: &[u8], recognizer: &Recognizer, read: Read<'_>) -> bool {

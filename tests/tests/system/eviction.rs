@@ -73,6 +73,7 @@ fn keys_of_job_libraries_stay_whatever_the_pattern() {
          SET bull:mail:1:lock x; XADD rq:results:1 1 f v; SADD app:queues app:queue:high; HSET app:job:1 data x; \
          ZADD app:wip:high 1 1; HSET own:job:1 origin high; SADD queues default; LPUSH queue:default x; \
          SET stat:processed 1; SADD processes host:1:a; HSET host:1:a busy 1; HSET host:1:a:work t x; \
+         SADD _kombu.binding_permanent.a b; SET v4:old:id 1; LPUSH v4:old:wait 1; HSET v4:old:1 data x; \
          ZADD ns:schedule 1 {call}; SET pre-celery-task-meta-1 x; HSET unacked 1 x; HSET huey.results.a 1 x; LPUSH mine x"
     );
     let others = "SET app:cache:1 x; HSET job:1 f v; LPUSH recent x; ZADD top 1 x; SET page:queue:1 x; HSET a:meta f v";

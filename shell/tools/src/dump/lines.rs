@@ -28,6 +28,7 @@ impl Place {
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            &Place::NONE => f.write_str("a key"),
             Place::Line(line) => write!(f, "line {line}"),
             Place::Byte(offset) => write!(f, "byte {offset}"),
         }

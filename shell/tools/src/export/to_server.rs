@@ -41,6 +41,7 @@ pub(super) fn copy(url: &RedisUrl, connector: &Connector, arguments: &ExportArgu
     let placed = |record: Record| Record { database: record.database.or(renumbered), ..record };
     let tally = walk(&mut source, only, Some("copying"), &mut |record| Ok(outbound.write(placed(record))?))?;
     outbound.end_writes()?;
+    outbound.copy_settings(connector)?;
     walk(&mut source, only, Some("comparing"), &mut |record| Ok(outbound.compare(placed(record))?))?;
     source.end();
     outbound.finish(&databases, tally.keys)?;

@@ -3,6 +3,7 @@
 use super::gaps::Gap;
 use super::keyspace::{Keyspace, concerns_request};
 use super::migration::{Failure, Migration};
+use super::target::Target;
 use super::warnings;
 use crate::arguments::Risk;
 use crate::dump::pages::{self, PageError};
@@ -66,6 +67,18 @@ pub fn transfer(migration: &mut Migration, step: Step) -> Result<Vec<Gap>, Failu
         }
     }
     Ok(gaps)
+}
+
+/// Gives the destinations of an export the flags of its source, or warns.
+pub fn export(source: Keyspace<'_>, destinations: &mut [Target]) -> Result<(), PageError> {
+    let Some(flags) = read(source)?.ok().filter(|flags| flags.contains(['K', 'E'])) else { return Ok(()) };
+    for destination in destinations {
+        if let Some(reply) = write(destination.keyspace(), &flags)? {
+            report::warn(&format!("the destination needs {SETTING} {flags}, but answered: {reply}"));
+        }
+    }
+    report::note(&format!("put `{SETTING} {flags}` into the destination's configuration file, to outlast a restart"));
+    Ok(())
 }
 
 /// Sets a server's flags. Returns the reply with which it refuses that.

@@ -7,6 +7,7 @@ use super::digest::Digest;
 use super::keyspace::{GROUP_BYTES, KeyInfo, Keyspace, groups};
 use super::libraries::{self, Libraries};
 use super::migration::{CLOCK_TOLERANCE_MS, Failure};
+use super::notifications;
 use super::rewriter::Rewriter;
 use super::routed::Routed;
 use super::source::with_option_prefix;
@@ -16,6 +17,7 @@ use crate::client::{AccessArguments, Connector, RedisUrl, Timeouts};
 use crate::dump::pages::PageError;
 use crate::dump::{Record, Value, describe_key, payload};
 use crate::terminal::{progress, report};
+use skink_commands::command::DEFAULT_MAX_VALUE_LEN;
 use skink_commands::key::Space;
 use std::collections::BTreeMap;
 use std::hash::RandomState;
@@ -142,6 +144,12 @@ impl Outbound {
             }
         }
         Ok(())
+    }
+
+    /// Copies the flags of keyspace notifications.
+    pub fn copy_settings(&mut self, source: &Connector) -> Result<(), OutboundError> {
+        let mut client = source.connect(Timeouts::default()).map_err(TargetError::from)?;
+        Ok(notifications::export(Keyspace::of(&mut client, DEFAULT_MAX_VALUE_LEN), self.rewriter.targets.all())?)
     }
 
     /// Writes a record of a key.

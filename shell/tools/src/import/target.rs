@@ -8,6 +8,7 @@ use super::redirect::Redirecting;
 use super::routed::Routed;
 use super::writes::{Server, Writes};
 use crate::arguments::Existing;
+use crate::client::info::Info;
 use crate::client::shards::{self, Coverage, ListError};
 use crate::client::{Client, ClientError, Connector, ErrorCode, Recorder, Reply, Timeouts};
 use crate::dump::{Place, Record, Request};
@@ -96,12 +97,20 @@ pub struct Sent {
     pub failovers: u64,
 }
 
+/// Returns whether a server is a node of a Redis Cluster, which does not report its slots as a shard of Skink does.
+fn is_redis_cluster(client: &mut Client) -> Result<bool, ClientError> {
+    let is_skink = |reply| Info::of(&reply).is_some_and(|info| info.field("skink_version").is_some());
+    Ok(client.is_cluster() && !is_skink(client.request(&[b"INFO", b"server"])?))
+}
+
 impl Target {
     /// Connects to all shards, if `client` is connected to one of them. Each must be serving.
     pub fn open(connector: Connector, mut client: Client) -> Result<Routed<Target>, TargetError> {
         let listed = match Coverage::ask(&mut client)? {
-            Coverage::All => return Ok(Routed::single(Target::new(connector, client, false)?)),
-            Coverage::Shard(_) | Coverage::Unknown => shards::list(&mut client)?,
+            Coverage::All if !is_redis_cluster(&mut client)? => {
+                return Ok(Routed::single(Target::new(connector, client, false)?));
+            }
+            _ => shards::list(&mut client)?,
         };
         Routed::open(&listed, |shard| {
             let unavailable = |reason| TargetError::Shard { slots: shard.ranges(), reason };

@@ -3,7 +3,7 @@
 use super::super::migration::{assert_has, contents, execute};
 use super::{fill, save, skink, start};
 use skink_tests::cluster::{others, wait_until};
-use skink_tests::{Cluster, RedisServer, Server, Watchdog, wire};
+use skink_tests::{Cluster, RedisServer, Server, ValkeyCluster, Watchdog, wire};
 use std::path::Path;
 use std::process::Command;
 
@@ -69,6 +69,25 @@ fn copy_to_a_server_is_compared() {
     skink(server.address(), &["export", "--to", &to], 1);
     skink(&from, &["export", "--to", &to], 0);
     redis.wire().exchange("DBSIZE; SELECT 5; GET elsewhere", ":0; +OK; 1");
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn copy_covers_every_node_of_a_cluster() {
+    let _watchdog = Watchdog::minutes(5, "copy_covers_every_node_of_a_cluster");
+    let (server, ValkeyCluster { low, high }) = (Server::start(&[]), ValkeyCluster::start());
+    server.wire().exchange("MSET a 1 b 2; CONFIG SET notify-keyspace-events Ex", "+OK; +OK");
+    let library = b"#!lua name=all\nredis.register_function('answer', function() return 42 end)";
+    server.wire().call(&[b"FUNCTION", b"LOAD", library]);
+    let export = |code| skink(server.address(), &["export", "--to", &format!("redis://{}", low.address())], code);
+    high.wire().exchange("SET a theirs", "+OK");
+    assert_has(&export(1), "database 0 of the destination has");
+    low.wire().exchange("DBSIZE", ":0");
+    high.wire().exchange("DEL a", ":1");
+    assert_has(&export(0), "all are equal");
+    low.wire().exchange("GET b; FCALL answer 0", "2; :42");
+    high.wire().exchange("GET a; FCALL answer 0", "1; :42");
+    assert!(high.wire().say("CONFIG GET notify-keyspace-events").contains("xE"));
 }
 
 #[test]

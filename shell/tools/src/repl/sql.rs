@@ -24,6 +24,7 @@ mod error;
 mod functions;
 pub(super) mod key_scan;
 mod lookups;
+mod math;
 mod members;
 mod parse;
 mod prefixes;

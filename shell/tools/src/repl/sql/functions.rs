@@ -5,8 +5,8 @@
 //! `ranked` is a sort key that also holds its value, which `unranked` extracts after `min` or `max`. The functions
 //! treat a blob argument as a text.
 
-use super::members;
 use super::value::Value;
+use super::{math, members};
 use rusqlite::functions::{Context, FunctionFlags, SqlFnOutput};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error, Result};
@@ -69,6 +69,7 @@ pub fn register(database: &Connection) -> Result<()> {
             call.get_or_create_aux(0, |_| Ok::<_, Infallible>(Pattern::Like(pattern.to_vec().into()).matcher()))?;
         Ok(Some(matcher.matches(&text)))
     })?;
+    math::register(database, pure)?;
     members::register(database)
 }
 

@@ -5,6 +5,7 @@
 //! 000007-20270101T030000Z/           a backup: a checkpoint folder and its archive; shares files with its neighbours
 //! 000007-20270101T030000Z.in-use-ID  an on-demand restore still reads that backup
 //! SKINK-SHARDS, NAME/                the shards of the newest complete set, and a repository for each shard
+//! earlier.ID/                        a repository with the backups of a cluster from which this one was restored
 //! partial/                           the backup in progress; the next run resumes it
 //! ```
 //!
@@ -14,6 +15,7 @@
 //! `add` fetches a backup with its *history*: the older checkpoints and the batches that a point-in-time restore needs.
 //! `prune` removes old backups.
 
+mod earlier;
 mod fetch;
 mod fetch_archive;
 mod names;
@@ -121,7 +123,7 @@ impl Repository {
     /// bytes done and their total, for each part in turn.
     ///
     /// # Errors
-    /// Returns [`Fault::Refused`] if the repository belongs to another cluster or its disk lacks space, and
+    /// Returns [`Fault::Refused`] if the cluster may not use this repository or its disk lacks space, and
     /// [`Fault::InvalidPeerData`] if the source sends invalid data. Also fails if the source does, or on an IO error.
     /// Earlier backups stay usable.
     pub fn add<S: Source>(
@@ -148,24 +150,17 @@ impl Repository {
         check_manifest(manifest, Path::new("the server's checkpoint"))?;
         let (disk, partial) = (self.disk(), self.root.join(PARTIAL));
         let (backups, mut damage) = (names::backups(disk, &self.root)?, Vec::new());
-        let previous = self.newest_readable(&backups, &mut damage)?;
-        if let Some(previous) = previous.as_ref().filter(|previous| previous.manifest.shape != manifest.shape) {
-            return Err(Fault::Refused(format!(
-                "{} holds backups of cluster {:016x}, but the server belongs to cluster {:016x}; use another folder \
-                 for each cluster, including one that was restored from these backups",
-                self.root.display(),
-                previous.manifest.shape.cluster,
-                manifest.shape.cluster
-            ))
-            .into());
-        }
+        let mut previous = self.newest_readable(&backups, &mut damage)?;
+        let predecessor = previous.take_if(|previous| previous.manifest.shape != manifest.shape);
+        predecessor.iter().try_for_each(|it| self.check_successor(&it.manifest, manifest))?;
         let fetched = Fetch::new(&self.environment, &partial, manifest, previous, progress).run(source)?;
         damage.extend(fetched.damage);
         let manifest = Manifest { images: fetched.images, ..manifest.clone() };
         let folder = BackupName::after(backups.last(), self.environment.clock.now_ms()).path(&self.root);
         let (bytes, left_out) = (manifest.segment_bytes(), Vec::new());
         let mut added = Added { folder, bytes, fetched_bytes: fetched.bytes, damage, left_out };
-        let backups: Vec<PathBuf> = backups.iter().map(|backup| backup.path(&self.root)).collect();
+        let backups: Vec<PathBuf> =
+            backups.iter().filter(|_| predecessor.is_none()).map(|it| it.path(&self.root)).collect();
         HistoryFetch {
             environment: &self.environment,
             partial: &partial,

@@ -7,11 +7,13 @@
 
 mod remote;
 mod set;
+mod then;
 
 use crate::config::cli::BackupArguments;
 use remote::Remote;
 use skink_engine::backup::repository::{self, Added, Repository};
 use skink_engine::command::restore_point::Cause;
+use skink_engine::directory::manifest::Manifest;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::key::slot::SlotSet;
@@ -24,8 +26,8 @@ use skink_tools::client::{Access, AccessError, Client, ClientError, Connector, E
 use skink_tools::terminal::numbers::bytes;
 use skink_tools::terminal::progress::{self, Unit};
 use skink_tools::terminal::report;
-use std::path::Path;
-use std::process::ExitCode;
+use std::path::PathBuf;
+use std::process::{ExitCode, ExitStatus};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
@@ -69,6 +71,24 @@ pub enum BackupError {
     /// The backup is complete, but older ones were not removed.
     #[error("the backup is complete, but old backups cannot be removed")]
     Prune(#[source] Fault),
+    /// The command of `--then` cannot be started.
+    #[error("the backup is in its folder, but the command of --then cannot be started")]
+    NoCommand(#[source] std::io::Error),
+    /// That command has failed.
+    #[error("the backup is in its folder, but does not count as done: the command of --then has failed ({0})")]
+    Command(ExitStatus),
+}
+
+/// A complete backup, or a set of them.
+struct Taken {
+    started: Instant,
+    /// What `skink verify` takes, and the paths in it that belong to this backup.
+    path: PathBuf,
+    parts: Vec<String>,
+    /// The servers and the id of each cluster.
+    clusters: Vec<(Connector, u64)>,
+    /// Whether the report was written.
+    written: ExitCode,
 }
 
 impl From<Fault> for BackupError {
@@ -88,7 +108,7 @@ impl BackupError {
             BackupError::Connect(ClientError::NeedsPassword { .. }) => false,
             BackupError::Connect(ClientError::Refused { text, .. }) | BackupError::Refused(text) => !is_denied(text),
             BackupError::Connect(_) | BackupError::Interrupted(_) => true,
-            BackupError::Incomplete(_) => true,
+            BackupError::Incomplete(_) | BackupError::Command(_) => true,
             BackupError::Shard(_, error) => error.is_outage(),
             _ => false,
         }
@@ -104,21 +124,27 @@ pub fn run(arguments: &BackupArguments) -> Result<ExitCode, BackupError> {
     arguments.from.reject_database()?;
     let open = || Repository::open(&Environment::real(), &arguments.to).map_err(BackupError::from);
     let mut repository = open();
-    let Some(period) = arguments.every else { return back_up(&repository?, arguments) };
+    let run_command = |taken: &Taken| arguments.then.iter().try_for_each(|command| then::run(command, taken));
+    let Some(period) = arguments.every else {
+        let repository = repository?;
+        return back_up(&repository, arguments).and_then(|taken| run_command(&taken).map(|()| taken.written));
+    };
     let (mut has_succeeded, mut retry) = (false, FIRST_RETRY);
+    // A backup whose command has failed. Only the command is repeated, until the next backup is due.
+    let mut undone: Option<Taken> = None;
     loop {
-        let started = Instant::now();
         let (held, result) = match repository {
             Ok(repository) => {
-                let result = back_up(&repository, arguments);
-                (Some(repository), result)
+                let recent = undone.take().filter(|taken| taken.started.elapsed() < period);
+                let result = recent.map_or_else(|| back_up(&repository, arguments), Ok);
+                (Some(repository), result.and_then(|taken| run_command(undone.insert(taken))))
             }
             Err(error) => (None, Err(error)),
         };
         let wait = match result {
-            Ok(_) => {
+            Ok(()) => {
                 (has_succeeded, retry) = (true, FIRST_RETRY);
-                period.saturating_sub(started.elapsed())
+                undone.take().map_or(period, |taken| period.saturating_sub(taken.started.elapsed()))
             }
             Err(error) if has_succeeded || error.is_outage() => {
                 let wait = retry.min(period);
@@ -136,16 +162,18 @@ pub fn run(arguments: &BackupArguments) -> Result<ExitCode, BackupError> {
     }
 }
 
-/// Adds one backup and prunes. The exit code says whether the report was written.
-fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<ExitCode, BackupError> {
+/// Adds one backup and prunes.
+fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<Taken, BackupError> {
     let started = Instant::now();
     // The password file is read anew each time, so that a periodic backup follows a change of password.
     let connector = Connector::new(&arguments.from, &arguments.access)?;
-    let (added, keys) = match from_any(&connector, |server| fetch(repository, &connector, server, &arguments.to))? {
-        Fetched::Cluster(added, keys) => (added, keys),
+    let (added, manifest) = match from_any(&connector, |server| fetch(repository, &connector, server, arguments))? {
+        Fetched::Cluster(added, manifest) => (added, manifest),
         Fetched::Shards(shards) => return set::back_up(repository, &shards, arguments, started),
     };
-    finish(repository, &connector, (&added, keys), arguments, started)
+    let written = finish(repository, &connector, (&added, &manifest), arguments, started)?;
+    let clusters = vec![(connector, manifest.shape.cluster)];
+    Ok(Taken { started, path: added.folder, parts: vec![".".into()], clusters, written })
 }
 
 /// Tries the servers in order, with a warning for each that fails before the last.
@@ -181,11 +209,12 @@ fn recent_deletions(connector: &Connector) -> Result<Vec<(Instance, String)>, Po
     }
 }
 
-/// Reports a backup of the cluster at `connector` with its number of keys, and prunes its repository.
+/// Reports a backup of the cluster at `connector` and prunes its repository. The exit code says whether the report was
+/// written.
 fn finish(
     repository: &Repository,
     connector: &Connector,
-    (added, keys): (&Added, u64),
+    (added, manifest): (&Added, &Manifest),
     arguments: &BackupArguments,
     started: Instant,
 ) -> Result<ExitCode, BackupError> {
@@ -197,12 +226,15 @@ fn finish(
     }
     let mut text = format!(
         "backed up {} to {} in {:.1} s: fetched {} of {}, all checksums verified\n",
-        progress::keys(keys),
+        progress::keys(manifest.keys()),
         added.folder.display(),
         started.elapsed().as_secs_f64(),
         bytes(added.fetched_bytes),
         bytes(added.bytes)
     );
+    for folder in repository.set_aside(manifest)? {
+        text += &format!("the backups from before the restore are in {}, and are never pruned\n", folder.display());
+    }
     let prune = |keep| {
         let deletions = recent_deletions(connector).map_err(Fault::refused)?;
         repository.prune(keep, &added.damage, &deletions)
@@ -218,8 +250,8 @@ fn finish(
 
 /// What one server has given.
 enum Fetched {
-    /// A backup of its unsharded cluster, and its number of keys.
-    Cluster(Added, u64),
+    /// A backup of its unsharded cluster, and its manifest.
+    Cluster(Added, Box<Manifest>),
     /// The list of all shards.
     Shards(Vec<ShardLink>),
 }
@@ -228,9 +260,9 @@ fn fetch(
     repository: &Repository,
     connector: &Connector,
     server: &(String, Access),
-    folder: &Path,
+    arguments: &BackupArguments,
 ) -> Result<Fetched, BackupError> {
-    let mut client = remote::connect(server)?;
+    let (folder, mut client) = (&arguments.to, remote::connect(server)?);
     if let Some(shards) = list_shards(connector, &mut client)? {
         return Ok(Fetched::Shards(shards));
     }
@@ -243,8 +275,8 @@ fn fetch(
     }
     let bar = progress::bar("backing up", Unit::Bytes, Some(manifest.segment_bytes()));
     let added = repository.add(&manifest, &mut remote, &progress::follow(&bar))?;
-    remote.end();
-    Ok(Fetched::Cluster(added, manifest.keys()))
+    remote.end(arguments.then.is_none());
+    Ok(Fetched::Cluster(added, Box::new(manifest)))
 }
 
 /// Returns all shards, if the server's data is a shard's.

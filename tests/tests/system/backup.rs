@@ -9,6 +9,7 @@ mod point_in_time;
 mod remote;
 mod scripts;
 mod targets;
+mod then;
 
 use skink_tests::server::{Ended, run, verify};
 use skink_tests::{Server, Watchdog, Wire};

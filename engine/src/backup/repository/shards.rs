@@ -32,6 +32,13 @@ impl Repository {
         let list = String::from_iter(names.flat_map(|name| [name, "\n"]));
         files::write_atomically(self.disk(), &self.root.join(SHARDS), list.as_bytes())
     }
+
+    /// Returns the relative paths of what makes up a set, given the folders of its backups.
+    pub fn parts_of_set<'a>(&self, backups: impl Iterator<Item = &'a Path>) -> Vec<String> {
+        let backups = backups.filter_map(|folder| folder.strip_prefix(&self.root).ok());
+        let parts = backups.flat_map(|it| [it.with_file_name(MARKER), it.into()]).map(|it| it.display().to_string());
+        [MARKER.into(), SHARDS.into()].into_iter().chain(parts).collect()
+    }
 }
 
 fn is_valid(name: &str) -> bool {

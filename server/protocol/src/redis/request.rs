@@ -330,6 +330,10 @@ pub enum BackupRequest {
     Open(usize),
     /// `END`: the client has the whole backup; unpin the checkpoint and answer with OK.
     End,
+    /// `RELEASE`: like `END`, but the backup does not count yet.
+    Release,
+    /// `DONE`: a backup that was released, on any connection, counts from now.
+    Done,
 }
 
 /// A range of a segment file in a pinned checkpoint.

@@ -4,11 +4,12 @@
 //! BEGIN: take a checkpoint, pin it, send its manifest --> HASH, READ --> ARCHIVE --> (OPEN, HASH, READ)* --> END
 //! ```
 //!
+//! A client with more to do, such as an upload, sends `RELEASE` instead of `END`, and later `DONE` to any replica.
 //! The client names files only by number. Each request runs on a blocking thread and holds about 1 MiB.
 
 use super::{client_name, failure, take_checkpoint};
 use crate::connection::pinned::lease::{Absent, Lease};
-use crate::connection::pinned::transfer::Transfer;
+use crate::connection::pinned::transfer::{self, Transfer};
 use crate::connection::pipeline::Pipeline;
 use crate::connection::pipeline::operation::{Operation, OperationResult};
 use crate::context::ServerContext;
@@ -37,7 +38,12 @@ pub(crate) fn execute(
     if request == BackupRequest::Begin && lease.is_held() {
         return pipeline.error(ALREADY_OPEN);
     }
-    match (request, lease.take()) {
+    let held = if request == BackupRequest::Done { Err(Absent::Closed) } else { lease.take() };
+    match (request, held) {
+        (BackupRequest::Done, _) => {
+            transfer::confirm(server, &client_name(client));
+            pipeline.ok();
+        }
         (BackupRequest::Begin, _) => match Arc::clone(&server.backups).try_acquire_owned() {
             Ok(permit) => pipeline.start(begin(Arc::clone(server), client_name(client), permit)),
             Err(_) => pipeline.error(TOO_MANY),
@@ -56,6 +62,10 @@ pub(crate) fn execute(
         }
         (BackupRequest::End, Ok(transfer)) => {
             transfer.finish(server);
+            pipeline.ok();
+        }
+        (BackupRequest::Release, Ok(transfer)) => {
+            transfer.release();
             pipeline.ok();
         }
     }

@@ -14,6 +14,8 @@ enum TransferOutcome {
     /// The client has not confirmed the backup.
     Abandoned,
     Failed(String),
+    /// The client has all of it, but [confirms](confirm) it later.
+    Released,
     /// At this cluster time, in milliseconds since 1970. Other replicas compare it with their own backups'.
     Finished(u64),
 }
@@ -83,6 +85,11 @@ impl Transfer {
         self.outcome = TransferOutcome::Finished(server.replica.cluster_time().as_millis() as u64);
     }
 
+    /// Ends the transfer of a backup that does not count yet.
+    pub(crate) fn release(mut self) {
+        self.outcome = TransferOutcome::Released;
+    }
+
     /// Ends the backup after an error.
     pub(crate) fn fail(mut self, error: &Fault) {
         self.outcome = TransferOutcome::Failed(error.to_string());
@@ -98,6 +105,10 @@ impl Drop for Transfer {
                 report_failure(history, client, &"the client gave up, disconnected or timed out")
             }
             TransferOutcome::Failed(error) => report_failure(history, client, error),
+            TransferOutcome::Released => {
+                let detail = format!("sent {sent_bytes} bytes to {client}; it counts once its command has succeeded");
+                history.record(Event::new(Kind::Backup, detail));
+            }
             TransferOutcome::Finished(time_ms) => {
                 let (manifest, ms) = (self.source.manifest(), self.started.elapsed().as_millis() as u64);
                 let (instance, keys, bytes) = (manifest.instance.get(), manifest.keys(), manifest.segment_bytes());
@@ -110,6 +121,13 @@ impl Drop for Transfer {
             }
         }
     }
+}
+
+/// Records that a released backup is done.
+pub(crate) fn confirm(server: &ServerContext, client: &str) {
+    tracing::info!(%client, "remote backup finished with its command");
+    let event = Event::new(Kind::BackupFinished, format_args!("finished: the command of {client} has succeeded"));
+    server.history.record(event.at_time(server.replica.cluster_time().as_millis() as u64));
 }
 
 fn report_failure(history: &History, client: &str, error: &dyn Display) {

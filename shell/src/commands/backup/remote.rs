@@ -14,6 +14,14 @@ pub(super) fn connect((address, access): &(String, Access)) -> Result<Client, Ba
     Client::connect_as(access, address, login).map_err(BackupError::Connect)
 }
 
+/// Tells a server that a backup of its cluster is done.
+pub(super) fn confirm(mut client: Client) -> Result<(), BackupError> {
+    match client.request(&[b"BACKUP", b"DONE"]).map_err(BackupError::Connect)? {
+        Reply::Error(text) => Err(BackupError::Refused(text)),
+        _ => Ok(()),
+    }
+}
+
 /// A checkpoint that a server keeps pinned for this connection.
 pub(super) struct Remote {
     client: Client,
@@ -33,9 +41,10 @@ impl Remote {
         Ok((Remote { client, expected: HashMap::new() }, manifest))
     }
 
-    /// Tells the server that the backup is complete. That only affects the server's log, so a failure is ignored.
-    pub(super) fn end(mut self) {
-        let _ = self.client.request(&[b"BACKUP", b"END"]);
+    /// Ends the pin. Unless the backup `is_done`, it counts only after [`confirm`]. That only affects the server's
+    /// records, so a failure is ignored.
+    pub(super) fn end(mut self, is_done: bool) {
+        let _ = self.client.request(&[b"BACKUP", if is_done { b"END" } else { b"RELEASE" }]);
     }
 
     /// Sends all requests at once.

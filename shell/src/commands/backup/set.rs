@@ -9,7 +9,7 @@
 //! crash between the renames can mix two sets, and `skink verify` then checks whether the mixture is complete.
 
 use super::remote::{self, Remote};
-use super::{BackupError, finish, from_any};
+use super::{BackupError, Taken, finish, from_any};
 use crate::config::cli::BackupArguments;
 use skink_engine::backup::repository::Repository;
 use skink_engine::directory::manifest::Manifest;
@@ -31,7 +31,7 @@ pub(super) fn back_up(
     shards: &[ShardLink],
     arguments: &BackupArguments,
     started: Instant,
-) -> Result<ExitCode, BackupError> {
+) -> Result<Taken, BackupError> {
     let repositories = in_parallel(shards, shards.iter().map(|shard| &shard.name), |name| Ok(root.open_shard(name)?))?;
     let pinned = pin_all(shards)?;
     let bar = progress::bar("backing up", Unit::Bytes, Some(0));
@@ -46,18 +46,22 @@ pub(super) fn back_up(
             });
         };
         let added = repository.stage(&manifest, &mut remote, &progress)?;
-        remote.end();
-        Ok((added, manifest.keys()))
+        remote.end(arguments.then.is_none());
+        Ok((added, manifest))
     })?;
     drop(bar);
     repositories.iter().zip(&staged).try_for_each(|(repository, (added, _))| repository.commit(added))?;
     root.set_shard_names(shards.iter().map(|shard| shard.name.as_str()))?;
-    let mut written = Vec::new();
-    for ((repository, shard), (added, keys)) in repositories.iter().zip(shards).zip(&staged) {
-        written.push(finish(repository, &shard.connector, (added, *keys), arguments, started)?);
+    let (mut written, mut clusters) = (Vec::new(), Vec::new());
+    for ((repository, shard), (added, manifest)) in repositories.iter().zip(shards).zip(&staged) {
+        written.push(finish(repository, &shard.connector, (added, manifest), arguments, started)?);
+        clusters.push((shard.connector.clone(), manifest.shape.cluster));
     }
     written.push(report::output("the set is complete: exactly one shard owns each slot\n"));
-    Ok(written.into_iter().find(|code| *code != ExitCode::SUCCESS).unwrap_or(ExitCode::SUCCESS))
+    let written = written.into_iter().find(|code| *code != ExitCode::SUCCESS).unwrap_or(ExitCode::SUCCESS);
+    let parts = root.parts_of_set(staged.iter().map(|(added, _)| added.folder.as_path()));
+    clusters.sort_by_key(|(_, id)| *id);
+    Ok(Taken { started, path: arguments.to.clone(), parts, clusters, written })
 }
 
 /// Pins a checkpoint of each shard, until they form a set.

@@ -94,7 +94,13 @@ fn unsharded_cluster_grows_to_two_shards_and_shrinks_again() {
     old.wire().exchange("GET a; DBSIZE", "-MOVED; :1");
     assert_eq!(skink(&old, "slots move 8192-16383 --to new", 0), "shard new owns slots 8192-16383 already\n");
     assert_has(&skink(&old, "slots cancel", 1), "no slots are moving");
-    assert_has(&skink(&old, &backup, 0), "the set is complete");
+    // The command runs once, and the parts that it is given are a whole set.
+    let copy = folder.path().join("copy");
+    let then = format!("mkdir {0} && cd $SKINK_BACKUP_PATH && cp -r --parents $SKINK_BACKUP_PARTS {0}", copy.display());
+    let (out, _) = run(old.address(), &["backup", "--to", backups.to_str().unwrap(), "--then", &then], "", 0);
+    assert_has(&out, "the set is complete");
+    assert_has(&offline(&format!("verify {}", copy.display()), 0), "is complete");
+    assert!([&old, &new].iter().all(|shard| shard.log().contains("finished with its command")));
 
     skink(&old, "slots move --from old --to new", 0);
     new.wire().exchange("GET a; GET b", "1; 2");

@@ -73,10 +73,10 @@ fn forward(mut from: TcpStream, mut to: TcpStream, trouble: Trouble, bytes: &Ato
 }
 
 /// A running `skink backup`, which is killed when dropped.
-struct Running(Child);
+pub(super) struct Running(Child);
 
 impl Running {
-    fn start(from: &str, to: &Path, more: &[&str]) -> Running {
+    pub(super) fn start(from: &str, to: &Path, more: &[&str]) -> Running {
         let mut command = Command::new(binary::skink());
         command.args(["backup", "--from", from, "--to", text(to)]).args(more);
         let errors = fs::File::create(to.with_extension("err")).unwrap();
@@ -94,26 +94,26 @@ fn try_backup(from: &str, to: &Path, more: &[&str]) -> Ended {
     run([&["backup", "--from", from, "--to", text(to)], more].concat())
 }
 
-fn backup(from: &str, to: &Path, more: &[&str]) -> String {
+pub(super) fn backup(from: &str, to: &Path, more: &[&str]) -> String {
     let ended = try_backup(from, to, more);
     assert_eq!(ended.code, Some(0), "{}", ended.text);
     ended.text
 }
 
-fn refused(from: &str, to: &Path, more: &[&str], expected: &str) {
+pub(super) fn refused(from: &str, to: &Path, more: &[&str], expected: &str) {
     let ended = try_backup(from, to, more);
     assert!(ended.code == Some(1) && ended.text.contains(expected), "{ended:?}");
 }
 
 /// Returns the paths in a folder whose names end with `suffix`, in order.
-fn ending(folder: &Path, suffix: &str) -> Vec<PathBuf> {
+pub(super) fn ending(folder: &Path, suffix: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path());
     let mut paths: Vec<PathBuf> = paths.filter(|path| text(path).ends_with(suffix)).collect();
     paths.sort();
     paths
 }
 
-fn backups(folder: &Path) -> Vec<PathBuf> {
+pub(super) fn backups(folder: &Path) -> Vec<PathBuf> {
     ending(folder, "Z")
 }
 

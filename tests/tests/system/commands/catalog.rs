@@ -304,6 +304,8 @@ const SERVER: &[(&str, &str)] = &[
     ("BACKUP ARCHIVE", "-ERR this connection has no backup in progress..."),
     ("BACKUP OPEN -1", "-ERR value is not an integer or out of range"),
     ("BACKUP END", "-ERR this connection has no backup in progress..."),
+    ("BACKUP RELEASE", "-ERR this connection has no backup in progress..."),
+    ("BACKUP DONE", "+OK"),
     ("BACKUP BEGIN x", "-ERR wrong number of arguments..."),
     ("BACKUP HELP", "[..."),
     ("COMPACT", "[\"bytes_before\" :..."),

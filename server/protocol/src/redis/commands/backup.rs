@@ -2,7 +2,7 @@
 
 use crate::redis::arguments::ArgumentReader;
 use crate::redis::rules::AFTER_ALL;
-use crate::redis::table::Release::{self, V0_2};
+use crate::redis::table::Release::{self, V0_2, V0_7};
 use crate::redis::table::{CommandSpec, Flags, Row};
 use crate::redis::{AdminRequest, BackupRequest, ConnectionRequest, FileRange, RequestError};
 use skink_commands::key::SegmentId;
@@ -45,6 +45,10 @@ const BACKUP_SUBCOMMANDS: &[CommandSpec] = &[
     }),
     row(V0_2, "backup|end", 2, STEP)
         .runs(AFTER_ALL, "Confirms the backup and ends the pin.", |_| Ok(backup(BackupRequest::End))),
+    row(V0_7, "backup|release", 2, STEP)
+        .runs(AFTER_ALL, "Ends the pin without confirming the backup.", |_| Ok(backup(BackupRequest::Release))),
+    row(V0_7, "backup|done", 2, STEP)
+        .runs(AFTER_ALL, "Confirms a backup that was released.", |_| Ok(backup(BackupRequest::Done))),
     row(V0_2, "backup|help", 2, Flags::LOADING).help(),
 ];
 

@@ -1,14 +1,20 @@
-# Three replicas on one machine, each with a Sentinel port and the web console. See containers.md in the guide.
+# Three replicas on one machine, with TLS, users, Sentinel ports, the web console and hourly backups. See containers.md
+# in the guide.
 #
-#   echo "SKINK_PASSWORD=$(openssl rand -hex 16)" > .env
+#   mkdir -m 700 secrets
 #   docker compose up --wait
 #
 # The file has no `name`, so that each copy is a project with its own containers and volumes, named after its directory.
 
 x-image: &image ${SKINK_IMAGE:-skink}
 
+x-login: &login
+  SKINK_INIT_FILES: /etc/skink/tls
+  # If this is set at the first start, clients share this one password instead, and do not use TLS.
+  SKINK_PASSWORD: ${SKINK_PASSWORD:-}
+
 x-settings: &settings
-  SKINK_PASSWORD: ${SKINK_PASSWORD:?set it to at least 16 characters, for example in the file .env}
+  <<: *login
   # Names, because a container's address changes when it is created again.
   SKINK_CLUSTER: 1=skink-1:7380,2=skink-2:7380,3=skink-3:7380
   SKINK_PEER_LISTEN: 0.0.0.0:7380
@@ -34,15 +40,38 @@ x-replica: &replica
   mem_limit: 2g
 
 services:
-  # Creates the certificate with which the replicas authenticate each other, at the first start. The replicas
-  # mount the same volume, so the CA's private key is not kept.
+  # Runs `skink init` into ./secrets at the first start, and gives the other services their part of it.
   certificates:
     image: *image
-    entrypoint: [sh, -c, "(test -s replica-1.pem || skink certs --out . --replica 1) && rm -f ca.key"]
+    command: [prepare-compose]
+    # Only root can give files to both the host's user and the image's.
+    user: "0:0"
+    environment: *login
     healthcheck: {disable: true}
     network_mode: none
-    # A new volume gets the owner of this directory in the image.
-    volumes: ["tls:/var/lib/skink"]
+    volumes:
+      - ./secrets:/var/compose/secrets
+      - ./backups/hourly:/var/compose/hourly
+      - upload:/var/compose/upload
+      - tls:/var/lib/skink
+
+  # Takes a backup every hour, and uploads it if .env names a bucket.
+  backup:
+    image: *image
+    depends_on:
+      certificates: {condition: service_completed_successfully}
+    command: [backup, --to=/var/backups/hourly, --every=1h, --keep=48, --then=skink-upload /var/lib/skink/work]
+    environment:
+      <<: *login
+      SKINK_CONNECT: skink-1:7379,skink-2:7379,skink-3:7379
+      RESTIC_PASSWORD_FILE: /var/lib/skink/restic.password
+      RESTIC_REPOSITORY: ${RESTIC_REPOSITORY:-}
+      AWS_ACCESS_KEY_ID: ${AWS_ACCESS_KEY_ID:-}
+      AWS_SECRET_ACCESS_KEY: ${AWS_SECRET_ACCESS_KEY:-}
+    restart: unless-stopped
+    # The next run continues an unfinished backup.
+    stop_signal: SIGKILL
+    volumes: ["./backups/hourly:/var/backups/hourly", "tls:/etc/skink/tls:ro", "upload:/var/lib/skink"]
 
   # The sentinels send clients to the published ports, which suits applications on the host. For Sentinel clients in
   # containers, delete the six ADVERTISE lines: the sentinels then name skink-1:7379 and so on.
@@ -81,3 +110,4 @@ volumes:
   data-2:
   data-3:
   tls:
+  upload:

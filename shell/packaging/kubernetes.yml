@@ -1,6 +1,16 @@
-# A cluster of three replicas, for Kubernetes 1.31 or newer. First set the image in both places, and create the two
-# Secrets and the claim for backups, as docs/guide/kubernetes.md describes.
-
+---
+# Source: skink/templates/replicas.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: skink
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: skink
+---
+# Source: skink/templates/services.yaml
 # Gives each pod a stable name.
 apiVersion: v1
 kind: Service
@@ -17,6 +27,7 @@ spec:
     - {name: sentinel, port: 27379}
     - {name: metrics, port: 9379}
 ---
+# Source: skink/templates/services.yaml
 # For clients without Sentinel support.
 apiVersion: v1
 kind: Service
@@ -27,17 +38,9 @@ spec:
     app.kubernetes.io/name: skink
   ports:
     - {name: client, port: 7379}
+
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: skink
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: skink
----
+# Source: skink/templates/replicas.yaml
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -61,8 +64,6 @@ spec:
       automountServiceAccountToken: false
       # Service links would add SKINK_* variables, the prefix of the server's settings.
       enableServiceLinks: false
-      # A stop takes a checkpoint; killing it loses nothing.
-      terminationGracePeriodSeconds: 600
       securityContext:
         runAsNonRoot: true
         runAsUser: 7379
@@ -77,9 +78,16 @@ spec:
               labelSelector:
                 matchLabels:
                   app.kubernetes.io/name: skink
+      # A stop takes a checkpoint; killing it loses nothing.
+      terminationGracePeriodSeconds: 600
       containers:
         - name: skink
-          image: registry.example/skink:VERSION
+          image: "registry.example/skink:VERSION"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           args:
             - serve
             # A subdirectory, so that BACKUP TO can write next to it on the same volume.
@@ -124,13 +132,11 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/skink}
             - {name: tls, mountPath: /etc/skink/tls, readOnly: true}
@@ -141,24 +147,28 @@ spec:
         - name: temporary
           emptyDir: {}
         - name: tls
-          secret: {secretName: skink-tls, defaultMode: 0440}
+          secret: {secretName: "skink-tls", defaultMode: 0440}
         - name: password
-          secret: {secretName: skink-password, defaultMode: 0440}
+          secret:
+            secretName: "skink-password"
+            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: 20Gi}
+          requests: {storage: "20Gi"}
+
 ---
-# The claim skink-backups is not in this file, so that `kubectl delete -f` does not delete the backups.
+# Source: skink/templates/backups.yaml
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: skink-backup
 spec:
   schedule: "17 * * * *"
+  suspend: false
   # One run at a time can use the folder.
   concurrencyPolicy: Forbid
   jobTemplate:
@@ -172,11 +182,12 @@ spec:
       template:
         metadata:
           labels:
-            # Not `skink`, which the Services, the disruption budget and the anti-affinity select.
+            # Not the replicas' name, which the Services, the disruption budget and the anti-affinity select.
             app.kubernetes.io/name: skink-backup
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
+          # Service links would add SKINK_* variables, the prefix of the server's settings.
           enableServiceLinks: false
           securityContext:
             runAsNonRoot: true
@@ -187,7 +198,12 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: skink
-              image: registry.example/skink:VERSION
+              image: "registry.example/skink:VERSION"
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
               args:
                 - backup
                 # In a fixed order, because a backup is incremental only if it uses the same replica again.
@@ -207,23 +223,19 @@ spec:
               resources:
                 requests: {cpu: 250m, memory: 256Mi}
                 limits: {memory: 1Gi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities:
-                  drop: [ALL]
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: ca, mountPath: /etc/skink/tls, readOnly: true}
                 - {name: password, mountPath: /etc/skink/password, readOnly: true}
           volumes:
             - name: backups
-              persistentVolumeClaim: {claimName: skink-backups}
-            # For --tls-ca, if clients use TLS.
+              persistentVolumeClaim: {claimName: "skink-backups"}
             - name: ca
               secret:
-                secretName: skink-tls
+                secretName: "skink-tls"
                 defaultMode: 0440
                 items: [{key: ca.pem, path: ca.pem}]
             - name: password
-              secret: {secretName: skink-password, defaultMode: 0440}
+              secret:
+                secretName: "skink-password"
+                defaultMode: 0440

@@ -13,7 +13,8 @@
 
 mod authority;
 
-use authority::{Authority, Subject};
+pub(crate) use authority::{Authority, Subject};
+
 use clap::Args;
 use rustls::pki_types::ServerName;
 use skink_replication::transport::REPLICA_NAME;
@@ -29,8 +30,9 @@ use thiserror::Error;
 
 const CA_CERTIFICATE: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
-const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub(crate) const PRIVATE: u32 = 0o600;
+pub(crate) const PUBLIC: u32 = 0o644;
+pub(crate) const DEFAULT_DAYS: u16 = 1825;
 
 /// Arguments of `skink certs`.
 #[derive(Debug, Args)]
@@ -51,7 +53,8 @@ pub struct CertsArguments {
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = client_name)]
     client: Vec<String>,
     /// Days until the new certificates expire.
-    #[arg(long, value_name = "N", default_value_t = 1825, value_parser = clap::value_parser!(u16).range(1..=3650))]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_DAYS)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=3650))]
     days: u16,
 }
 
@@ -97,15 +100,14 @@ pub enum CertsError {
 }
 
 /// A file to create.
-struct NewFile {
-    path: PathBuf,
-    text: String,
-    mode: u32,
-    /// What the user does with it.
-    purpose: String,
+pub(crate) struct NewFile {
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
+    pub(crate) mode: u32,
 }
 
-fn host(text: &str) -> Result<String, String> {
+/// Parses a name for a server's certificate.
+pub(crate) fn host(text: &str) -> Result<String, String> {
     let host = text.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(text).to_ascii_lowercase();
     let host = host.trim_end_matches('.');
     if host == REPLICA_NAME || host.strip_prefix('*').is_some_and(|domain| REPLICA_NAME.ends_with(domain)) {
@@ -131,28 +133,28 @@ fn client_name(name: &str) -> Result<String, String> {
 /// # Errors
 /// Fails if the CA is unusable, or a file exists or cannot be written.
 pub fn run(arguments: &CertsArguments) -> Result<ExitCode, CertsError> {
-    let files = issue(arguments)?;
+    let (files, purposes): (Vec<_>, Vec<_>) = issue(arguments)?.into_iter().unzip();
     if let Some(file) = files.iter().find(|file| exists(&file.path)) {
         let ca = arguments.ca.as_ref().unwrap_or(&arguments.out).clone();
         return Err(CertsError::Exists { path: file.path.clone(), ca });
     }
-    write_all(&arguments.out, &files)?;
+    write_all(&files)?;
     let paths = || files.iter().map(|file| file.path.display().to_string());
     let width = paths().map(|path| path.chars().count()).max().unwrap_or_default();
-    let lines = paths().zip(&files).map(|(path, file)| format!("{path:width$}  {}\n", file.purpose));
+    let lines = paths().zip(purposes).map(|(path, purpose)| format!("{path:width$}  {purpose}\n"));
     let lines: String = lines.collect();
     Ok(report::output(&format!("{lines}The new certificates are valid for {} days.\n", arguments.days)))
 }
 
 /// Returns whether the name is taken, even if only by a dangling link.
-fn exists(path: &Path) -> bool {
+pub(crate) fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Loads or creates the CA, and returns all files to write.
-fn issue(arguments: &CertsArguments) -> Result<Vec<NewFile>, CertsError> {
+/// Loads or creates the CA, and returns all files to write, each with what the user does with it.
+fn issue(arguments: &CertsArguments) -> Result<Vec<(NewFile, String)>, CertsError> {
     let out = &arguments.out;
-    let new_file = |name: &str, text, mode, purpose| NewFile { path: out.join(name), text, mode, purpose };
+    let new_file = |name: &str, text, mode, purpose| (NewFile { path: out.join(name), text, mode }, purpose);
     let mut files = Vec::new();
     let authority = match &arguments.ca {
         Some(folder) => open_authority(folder)?,
@@ -201,18 +203,22 @@ fn read_pem(path: &Path) -> io::Result<String> {
     String::from_utf8(secret::read_text(path)?).map_err(io::Error::other)
 }
 
-/// Creates all files durably, or none.
-fn write_all(folder: &Path, files: &[NewFile]) -> Result<(), CertsError> {
+/// Creates all files durably, or none. Their folders are private if they are new.
+pub(crate) fn write_all(files: &[NewFile]) -> Result<(), CertsError> {
     let failed = |path: &Path, source| CertsError::Write { path: path.into(), source };
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| failed(folder, error))?;
+    let folders = BTreeSet::from_iter(files.iter().filter_map(|file| file.path.parent()));
+    for folder in &folders {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| failed(folder, error))?;
+    }
     let mut created = Vec::new();
-    let written = files.iter().try_for_each(|NewFile { path, text, mode, .. }| {
+    let written = files.iter().try_for_each(|NewFile { path, text, mode }| {
         let file = OpenOptions::new().write(true).create_new(true).mode(*mode).open(path);
         let mut file = file.map_err(|error| failed(path, error))?;
         created.push(path);
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| failed(path, error))
     });
-    let sync = || File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| failed(folder, error));
+    let sync = |folder| File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| failed(folder, error));
     // The first error is the one to report, even if the cleanup fails too.
-    written.and_then(|()| sync()).inspect_err(|_| created.iter().for_each(|path| drop(fs::remove_file(path))))
+    let written = written.and_then(|()| folders.into_iter().try_for_each(sync));
+    written.inspect_err(|_| created.iter().for_each(|path| drop(fs::remove_file(path))))
 }

@@ -15,12 +15,14 @@
 //! | `commands` | The subcommands that run a server or read its files |
 //! | `process` | Log output; the user that the process acts as |
 //! | `config` | The command line, environment variables and the configuration file |
+//! | `init` | `skink init` |
 //! | `certs` | `skink certs` |
 //! | [`skink_tools`] | The interactive shell, and the other subcommands that are only clients |
 
 mod certs;
 mod commands;
 mod config;
+mod init;
 mod process;
 
 use config::cli::Command;
@@ -61,6 +63,7 @@ fn main() -> ExitCode {
         Command::Replica(arguments) => terminal::report::exit_code(membership::run(&arguments)),
         Command::Upgrade(arguments) => terminal::report::exit_code(upgrade::run(&arguments)),
         Command::Slots(arguments) => terminal::report::exit_code(slots::run(&arguments)),
+        Command::Init(arguments) => terminal::report::exit_code(init::run(&arguments)),
         Command::Certs(arguments) => terminal::report::exit_code(certs::run(&arguments)),
         Command::Demo(arguments) => terminal::report::exit_code(commands::demo::run(&arguments)),
         Command::Completions { shell } => commands::manual::completions(shell),

@@ -13,7 +13,7 @@ const CA_DAYS: u16 = 30 * 365;
 
 /// Whom a certificate identifies.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Subject<'a> {
+pub(crate) enum Subject<'a> {
     /// A member of the cluster. The number is only a label.
     Replica(u8),
     /// The client port of servers with these host names and IP addresses.
@@ -23,14 +23,14 @@ pub(super) enum Subject<'a> {
 }
 
 /// A CA's certificate and private key.
-pub(super) struct Authority {
+pub(crate) struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
     /// Creates a CA with a new key.
-    pub(super) fn create() -> Result<Authority, Error> {
+    pub(crate) fn create() -> Result<Authority, Error> {
         let key = new_key()?;
         let parameters = authority_parameters(&key);
         Ok(Authority { certificate: parameters.self_signed(&key)?.pem(), issuer: Issuer::new(parameters, key) })
@@ -48,16 +48,16 @@ impl Authority {
         PeerTls::new(chain, PrivateKeyDer::from_pem_slice(&sample).ok()?, trusted).is_ok().then_some(authority)
     }
 
-    pub(super) fn certificate_pem(&self) -> &str {
+    pub(crate) fn certificate_pem(&self) -> &str {
         &self.certificate
     }
 
-    pub(super) fn key_pem(&self) -> String {
+    pub(crate) fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Returns the PEM of a new certificate that is valid for `days`, followed by its private key.
-    pub(super) fn issue(&self, subject: Subject<'_>, days: u16) -> Result<String, Error> {
+    pub(crate) fn issue(&self, subject: Subject<'_>, days: u16) -> Result<String, Error> {
         let (common_name, names, usages) = match subject {
             Subject::Replica(number) => {
                 (format!("Skink replica {number}"), vec![REPLICA_NAME.to_string()], vec![ServerAuth, ClientAuth])

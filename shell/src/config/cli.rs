@@ -4,6 +4,7 @@ use crate::certs::CertsArguments;
 use crate::config::environment::{self, Variables};
 use crate::config::settings::{Parallelizer, Recovery, Settings};
 use crate::config::{overview, paths, point_in_time};
+use crate::init::InitArguments;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skink_replication::restore::Target;
@@ -81,6 +82,10 @@ pub enum Command {
     Upgrade(UpgradeArguments),
     /// Move hash slots between shards while they serve, or assign slots that no shard owns.
     Slots(SlotsArguments),
+    /// Prepare the settings, certificates and users of a new cluster's machines.
+    ///
+    /// It writes one folder for each machine, and prints the remaining steps and the settings for applications.
+    Init(InitArguments),
     /// Create a CA, and TLS certificates for replicas, servers and clients.
     Certs(CertsArguments),
     /// Kill and corrupt three replicas under load, and check that no write is lost.
@@ -160,6 +165,10 @@ pub struct BackupArguments {
     /// After each backup, remove all but the newest N [default: keep all]
     #[arg(long, value_name = "N")]
     pub keep: Option<NonZeroUsize>,
+    /// After each backup, run this shell command, which finds it in `$SKINK_BACKUP_PATH`. The backup counts as done
+    /// only if the command succeeds
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub then: Option<String>,
     /// User, password and TLS options.
     #[command(flatten)]
     pub access: AccessArguments,

@@ -6,17 +6,18 @@ use std::fmt::Write;
 /// Each heading, and the names of its subcommands.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Get started", &["demo", "serve", "shell"]),
-    ("Operate a cluster", &["status", "replica", "slots", "upgrade", "certs"]),
+    ("Operate a cluster", &["init", "status", "replica", "slots", "upgrade", "certs"]),
     ("Recover, back up and move data", &["undo", "backup", "restore", "export", "import"]),
     ("Check files", &["verify", "inspect"]),
     ("Set up your terminal", &["completions", "man-pages"]),
 ];
 
 /// Each command line, and what it does.
-const EXAMPLES: [(&str, &str); 7] = [
+const EXAMPLES: [(&str, &str); 8] = [
     ("skink serve --data data", "Run one server, on 127.0.0.1:7379"),
     ("skink shell", "Open a shell on that server"),
     ("skink shell -c 'SHOW QUEUES'", "Count the jobs in each queue"),
+    ("skink init db1 db2 db3", "Prepare a cluster of three machines"),
     ("skink status --connect db1:7379", "Check a cluster"),
     ("skink undo", "Bring back the keys of a wrong FLUSHALL"),
     ("skink backup --to backups --every 6h", "Take a backup every six hours"),

@@ -1,8 +1,10 @@
 //! Runs the deployment files in `shell/packaging`, with their addresses and paths mapped to this machine.
 
+mod chart;
 mod containers;
 mod engine;
 mod kubernetes;
+mod production;
 
 use redis::{Commands, Connection, RedisResult};
 use rustix::process::Pid;

@@ -9,6 +9,7 @@ use redis::Commands;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use skink_tests::cluster::{REPLICAS, others, wait_until};
+use skink_tests::server::run;
 use skink_tests::{Watchdog, Wire, tools};
 use std::collections::BTreeMap;
 use std::fs;
@@ -104,16 +105,11 @@ struct Project {
 }
 
 impl Project {
-    fn load() -> Project {
-        let config = |password: &str| {
-            let variable = format!("SKINK_PASSWORD={password}");
-            tools::output("env", &[&variable, "docker-compose", "-f", COMPOSE_FILE, "config", "--format", "json"], "")
-        };
-        assert!(String::from_utf8_lossy(&config("").stderr).contains("set it to at least 16 characters"));
-        let output = config(PASSWORD);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let services = serde_json::from_slice::<Value>(&output.stdout).unwrap()["services"].take();
-        Project { services, running: BTreeMap::new(), engine: Engine::enter("compose") }
+    fn load(test: &str, password: &str) -> Project {
+        let (password, bucket) = (format!("SKINK_PASSWORD={password}"), "RESTIC_REPOSITORY=/var/lib/skink/bucket");
+        let config = [&password, bucket, "docker-compose", "-f", COMPOSE_FILE, "config", "--format", "json"];
+        let services = serde_json::from_str::<Value>(&tools::run("env", &config, "")).unwrap()["services"].take();
+        Project { services, running: BTreeMap::new(), engine: Engine::enter(test) }
     }
 
     fn options(&self, service: &str, address: usize) -> Options {
@@ -132,6 +128,7 @@ impl Project {
         };
         Options {
             address,
+            user: service["user"].as_str().map(String::from),
             entrypoint: list("entrypoint").map(text).collect(),
             command: list("command").map(text).collect(),
             environment: variables.map(|(name, value)| format!("{name}={}", text(value))).collect(),
@@ -215,7 +212,7 @@ fn compose_cluster_fails_over_for_redis_py_and_ioredis() {
     let _watchdog = Watchdog::minutes(10, "compose_cluster_fails_over_for_redis_py_and_ioredis");
     // Install the libraries while this thread still has the machine's network.
     drop((tools::python_with_redis_py(), tools::node_with_redis_clients()));
-    let mut project = Project::load();
+    let mut project = Project::load("compose", PASSWORD);
 
     // At the first start, the peers' names do not resolve yet.
     project.start(1, 1);
@@ -266,4 +263,36 @@ fn compose_cluster_fails_over_for_redis_py_and_ioredis() {
     assert!(address.starts_with("skink-"), "{address}");
     let through_sentinel = project.container(2).exec(&["skink", "shell", "--connect", &address, "-c", "PING"]);
     assert_eq!(through_sentinel, (true, "PONG".into()));
+
+    // Without its password, the cluster does not switch to users that its applications lack.
+    project.services["certificates"]["environment"]["SKINK_PASSWORD"] = "".into();
+    let preparation = project.engine.run(&project.options("certificates", 1));
+    assert!(preparation.wait() == 2 && preparation.log().contains("was started with SKINK_PASSWORD"));
+}
+
+#[test]
+#[ignore = "needs root and iproute2 for namespaces, docker-compose and restic"]
+fn compose_cluster_has_users_tls_and_backups() {
+    let _watchdog = Watchdog::minutes(10, "compose_cluster_has_users_tls_and_backups");
+    let mut project = Project::load("users", "");
+    REPLICAS.into_iter().for_each(|replica| project.start(replica, replica));
+    project.wait_until_healthy();
+    let first = project.container(1);
+    let files = "admin.password backup.password ca.pem replica-1.pem server.pem users.acl".replace(' ', "\n");
+    assert_eq!(first.exec(&["ls", "/etc/skink/tls"]), (true, files));
+    assert_eq!(first.exec(&["skink", "shell", "-c", "ACL WHOAMI"]), (true, "admin".into()));
+
+    // An application on the host has only the folder `secrets`.
+    let secret = |name: &str| project.engine.volume("secrets", "").join(name).display().to_string();
+    let (password, ca) = (secret("app.password"), secret("ca.pem"));
+    let set = ["shell", "--connect=127.0.0.1:7479", "--user=app", "--password-file", &password, "-c", "SET k v"];
+    assert_ne!(run(set).code, Some(0));
+    let set = || run([&set[..], &["--tls-ca", &ca]].concat());
+    wait_until("a write", || set().code == Some(0), || set().text);
+
+    // The service shares the third replica's address, since the network has no other.
+    let backups = project.engine.run(&project.options("backup", 3));
+    let is_done = || project.running.values().any(|(it, _)| it.log().contains("finished with its command"));
+    wait_until("an uploaded backup", is_done, || backups.log());
+    assert!(project.engine.volume("upload", "").join("work/tested").exists());
 }

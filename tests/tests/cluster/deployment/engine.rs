@@ -47,6 +47,8 @@ fn command_of(name: &str) -> Vec<String> {
 pub struct Options {
     /// 1 to 3, which gives the container the address 10.0.0.N.
     pub address: usize,
+    /// `USER:GROUP`, or `None` for the image's.
+    pub user: Option<String>,
     /// Empty for the image's.
     pub entrypoint: Vec<String>,
     /// Empty for the image's.
@@ -78,7 +80,7 @@ impl Engine {
 
         let engine = Engine { namespaces, folder };
         let copies = instructions("COPY").filter_map(|copy| copy.split_once(' '));
-        let scripts = copies.filter(|(_, target)| target.contains("/bin/"));
+        let scripts = copies.filter(|(source, target)| !source.starts_with("--from") && target.contains("/bin/"));
         let scripts = scripts.map(|(source, target)| (Path::new(REPOSITORY).join(source), target));
         for (source, target) in scripts.chain([(binary::skink().to_path_buf(), "/usr/bin/skink")]) {
             fs::create_dir_all(engine.in_image(target).parent().unwrap()).unwrap();
@@ -97,7 +99,7 @@ impl Engine {
 
     /// Returns the folder of a named volume. If it is first mounted on the image's `VOLUME`, the image's user owns it.
     pub fn volume(&self, name: &str, target: &str) -> PathBuf {
-        let folder = self.folder.path().join(format!("volume-{name}"));
+        let folder = self.folder.path().join(format!("volume-{}", name.rsplit('/').next().unwrap()));
         if fs::create_dir(&folder).is_ok() && target == instruction("VOLUME") {
             let (user, group) = instruction("USER").split_once(':').unwrap();
             chown(&folder, user.parse().ok(), group.parse().ok()).unwrap();
@@ -129,7 +131,7 @@ impl Engine {
         let mut command = self.namespaces.command(options.address);
         command.args(["unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-ec"]);
         command.arg(format!("{}\nexec \"$@\"", mounts.join("\n"))).arg("sh");
-        as_image_user(&mut command, &options.environment);
+        as_user(&mut command, options.user.as_deref(), &options.environment);
         match (options.entrypoint.is_empty(), options.command.is_empty()) {
             (true, true) => command.args(command_of("ENTRYPOINT")).args(command_of("CMD")),
             (true, false) => command.args(command_of("ENTRYPOINT")).args(&options.command),
@@ -148,9 +150,9 @@ impl Engine {
     }
 }
 
-/// Appends a prefix that runs a program with the image's user and working directory, and only these variables.
-fn as_image_user(command: &mut Command, environment: &[String]) {
-    let (user, group) = instruction("USER").split_once(':').unwrap();
+/// Appends a prefix that runs a program in the image's working directory, with only these variables.
+fn as_user(command: &mut Command, user: Option<&str>, environment: &[String]) {
+    let (user, group) = user.unwrap_or(instruction("USER")).split_once(':').unwrap();
     // A change of user clears the signal that ends the process with its parent.
     command.args(["setpriv", "--reuid", user, "--regid", group, "--clear-groups", "--pdeathsig", "KILL"]);
     command.args(["env", "-i", "--chdir", instruction("WORKDIR"), PATH]).args(environment);
@@ -195,7 +197,7 @@ impl Container {
         let target = self.first_process().unwrap_or_else(|| panic!("the container has exited:\n{}", self.log()));
         let mut command = Command::new("nsenter");
         command.args(["--target", &target.to_string(), "--mount", "--net", "--pid"]).stdin(Stdio::null());
-        as_image_user(&mut command, &self.environment);
+        as_user(&mut command, None, &self.environment);
         let output = command.args(arguments.iter().map(AsRef::as_ref)).output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().into())
     }

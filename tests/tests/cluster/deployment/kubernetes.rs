@@ -1,16 +1,16 @@
 //! Plays the kubelet for the StatefulSet: its arguments, variables, volumes and probes all come from the manifest.
 
+use super::chart::{self, MANIFEST};
 use super::{PASSWORD, Process, Writers, assert_present, insist, wait_for_probe};
 use redis::Commands;
 use serde_json::Value;
 use skink_tests::cluster::{Addresses, REPLICAS};
-use skink_tests::{Certificates, Watchdog, binary, tools};
+use skink_tests::{Certificates, Watchdog, binary};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use tempfile::TempDir;
 
-const MANIFEST: &str = include_str!("../../../../shell/packaging/kubernetes.yml");
 const NAMESPACE: &str = "test";
 
 fn text(value: &Value) -> &str {
@@ -35,9 +35,7 @@ struct StatefulSet {
 
 impl StatefulSet {
     fn parse() -> StatefulSet {
-        let to_json = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
-        let objects =
-            serde_json::from_str(&tools::run(tools::python_with("yaml"), &["-c", to_json], MANIFEST)).unwrap();
+        let objects = Value::from(chart::parse(MANIFEST));
         let object = items(&objects).find(|object| object["kind"] == "StatefulSet").unwrap().clone();
         // The test assumes what these settings do: pods 1 to 3 start together, and have names before they are ready.
         let spec = &object["spec"];

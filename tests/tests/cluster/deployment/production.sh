@@ -168,10 +168,10 @@ mount --bind hosts /etc/hosts
 eventually admin status
 [ "$(contents)" = "$expected" ]
 
-# The restored cluster prunes only its own snapshots.
+# The restored cluster tests its first upload, whatever was tested before, and prunes only its own snapshots.
 on 1 sh -c "echo \"SKINK_UPLOAD_KEEP='--keep-last 1'\" >> /etc/skink/backup.env"
 back_up
-on 1 rm /var/cache/skink-upload/tested
+on 1 sed -i '1s/.*/another-cluster/' /var/cache/skink-upload/tested
 back_up
 [ "$(restic snapshots --json | grep -o '"short_id"' | wc -l)" -eq 4 ]
 echo "production.sh: passed"

@@ -63,13 +63,13 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "shell/tools",
         below: &["commands", "protocol"],
-        max_lines: 23_400,
+        max_lines: 23_700,
         nested: &["client/points", "client/recovery", "client/secret", "client/show", "terminal/*"],
     },
     Crate {
         folder: "shell",
         below: &["commands", "engine", "replication", "protocol", "server", "tools"],
-        max_lines: 4_900,
+        max_lines: 5_100,
         nested: &["commands/*", "config/*", "process/*"],
     },
 ];

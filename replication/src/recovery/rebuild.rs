@@ -225,7 +225,8 @@ impl Rebuild {
         };
         let is_member = match &label {
             Some(label) => label.own == own && label.founding.is_some(),
-            None => was_member(&catalog)?,
+            // Just after a rebuild, the catalog has counted no start yet. Only a member has old copies.
+            None => was_member(&catalog)? || !directory.old_copies(environment)?.is_empty(),
         };
         if !is_member {
             return Err(fault);

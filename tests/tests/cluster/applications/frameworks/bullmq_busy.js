@@ -14,10 +14,12 @@ function fail(error) {
 // A request that is in flight when the leader dies has no certain outcome. No other error may come from the server.
 function check(error) {
   if (!/UNCERTAIN|Missing lock|renew lock|not in the active state/.test(error.message)) fail(error);
+  console.error(error.message);
 }
 
+// BullMQ counts a completion with such an outcome as a failed attempt.
 async function add(queue, number) {
-  await queue.add("mail", "x".repeat(1000), { jobId: `mail-${number}` }).catch((error) => {
+  await queue.add("mail", "x".repeat(1000), { jobId: `mail-${number}`, attempts: 10 }).catch((error) => {
     check(error);
     return add(queue, number);
   });
@@ -27,14 +29,17 @@ async function main() {
   const queue = new Queue("mail", settings).on("error", fail);
   const waiting = await queue.add("later", "x".repeat(1000), { delay: 3600e3 });
   const stalls = { lockDuration: 2000, stalledInterval: 500, maxStalledCount: 100, runRetryDelay: 100 };
-  new Worker(queue.name, async () => "sent", { ...settings, ...stalls }).on("error", check);
+  const worker = new Worker(queue.name, async () => "sent", { ...settings, ...stalls }).on("error", check);
   let [added, isOver] = [0, false];
   process.stdin.once("data", () => {
     isOver = true;
   });
   console.log("busy");
   for (; !isOver; added++) await add(queue, added);
-  while ((await queue.getCompletedCount()) < added) await sleep(50);
+  for (let turn = 1; (await queue.getCompletedCount()) < added; turn++) {
+    await sleep(50);
+    if (turn % 100 === 0) console.error({ added, isRunning: worker.isRunning(), ...(await queue.getJobCounts()) });
+  }
   const completed = await queue.getCompleted();
   assert.equal(completed.filter((job) => job?.returnvalue === "sent").length, added);
   assert.equal((await queue.getJob(waiting.id)).data, waiting.data);

@@ -90,6 +90,12 @@ impl Replica {
         &self.shared.engine
     }
 
+    /// Returns a random id that all replicas of the cluster share. Unlike the cluster id, it differs between two
+    /// restores of one backup.
+    pub fn origin(&self) -> u64 {
+        self.shared.origin
+    }
+
     /// Returns whether execution is blocked on disk space.
     pub fn is_stalled(&self) -> bool {
         self.shared.is_stalled.load(Ordering::Relaxed)

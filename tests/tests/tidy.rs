@@ -22,7 +22,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "engine",
         below: &["commands"],
-        max_lines: 20_500,
+        max_lines: 20_700,
         nested: &[
             "backup/archive",
             "backup/verify",

@@ -5,6 +5,7 @@
 //! 000007-20270101T030000Z/           a backup: a checkpoint folder and its archive; shares files with its neighbours
 //! 000007-20270101T030000Z.in-use-ID  an on-demand restore still reads that backup
 //! SKINK-SHARDS, NAME/                the shards of the newest complete set, and a repository for each shard
+//! SKINK-ORIGINS                      which cluster each backup belongs to
 //! earlier.ID/                        a repository with the backups of a cluster from which this one was restored
 //! partial/                           the backup in progress; the next run resumes it
 //! ```
@@ -19,6 +20,7 @@ mod earlier;
 mod fetch;
 mod fetch_archive;
 mod names;
+mod origins;
 mod readers;
 mod shards;
 
@@ -43,6 +45,7 @@ use crate::position::Instance;
 use fetch::{Fetch, Previous};
 use fetch_archive::{HistoryFetch, KeptHistory};
 use names::{BackupName, MARKER, PARTIAL, PRUNED};
+use origins::{Origins, Owner};
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -60,6 +63,14 @@ pub struct Added {
     pub damage: Vec<Fault>,
     /// Corrupt parts of the source's archive, which leave gaps in the new backup's history.
     pub left_out: Vec<Fault>,
+    owner: Owner,
+}
+
+impl Added {
+    /// Returns an id of its cluster, which every restore changes.
+    pub fn origin(&self) -> u64 {
+        self.owner.origin
+    }
 }
 
 /// The result of pruning.
@@ -150,17 +161,23 @@ impl Repository {
         check_manifest(manifest, Path::new("the server's checkpoint"))?;
         let (disk, partial) = (self.disk(), self.root.join(PARTIAL));
         let (backups, mut damage) = (names::backups(disk, &self.root)?, Vec::new());
-        let mut previous = self.newest_readable(&backups, &mut damage)?;
-        let predecessor = previous.take_if(|previous| previous.manifest.shape != manifest.shape);
-        predecessor.iter().try_for_each(|it| self.check_successor(&it.manifest, manifest))?;
+        let name = BackupName::after(backups.last(), self.environment.clock.now_ms());
+        let mut origins = Origins::read(disk, &self.root)?;
+        let has_new_origin = origins.note(&name, manifest, source.origin());
+        let owner = origins.owner(&name, manifest);
+        let mut previous = self.newest_readable(&backups, &origins, &mut damage)?;
+        let predecessor = previous.take_if(|(old, _)| *old != owner);
+        if let Some((old, newest)) = &predecessor {
+            self.check_successor(*old, owner, manifest.instance > newest.manifest.instance)?;
+        }
+        let previous = previous.map(|(_, previous)| previous);
         let fetched = Fetch::new(&self.environment, &partial, manifest, previous, progress).run(source)?;
         damage.extend(fetched.damage);
         let manifest = Manifest { images: fetched.images, ..manifest.clone() };
-        let folder = BackupName::after(backups.last(), self.environment.clock.now_ms()).path(&self.root);
-        let (bytes, left_out) = (manifest.segment_bytes(), Vec::new());
-        let mut added = Added { folder, bytes, fetched_bytes: fetched.bytes, damage, left_out };
-        let backups: Vec<PathBuf> =
-            backups.iter().filter(|_| predecessor.is_none()).map(|it| it.path(&self.root)).collect();
+        let (folder, bytes, left_out) = (name.path(&self.root), manifest.segment_bytes(), Vec::new());
+        let mut added = Added { folder, bytes, fetched_bytes: fetched.bytes, damage, left_out, owner };
+        let is_own = |name: &&BackupName| predecessor.is_none() && origins.owner(name, &manifest) == owner;
+        let backups: Vec<PathBuf> = backups.iter().filter(is_own).map(|it| it.path(&self.root)).collect();
         HistoryFetch {
             environment: &self.environment,
             partial: &partial,
@@ -173,6 +190,9 @@ impl Repository {
         // The data files' directory entries must be durable before the manifest's.
         disk.sync_folder(&partial).map_err(Fault::sync(&partial))?;
         files::write_atomically(disk, &Manifest::path(&partial), &encode_manifest(disk, &partial, &manifest)?)?;
+        if has_new_origin {
+            origins.write(disk, &self.root)?;
+        }
         Ok(added)
     }
 
@@ -187,10 +207,15 @@ impl Repository {
     }
 
     /// Returns the newest backup with an intact manifest, and adds the corruption of newer ones to `damage`.
-    fn newest_readable(&self, backups: &[BackupName], damage: &mut Vec<Fault>) -> Result<Option<Previous>, Fault> {
-        for folder in backups.iter().rev().map(|backup| backup.path(&self.root)) {
+    fn newest_readable(
+        &self,
+        backups: &[BackupName],
+        origins: &Origins,
+        damage: &mut Vec<Fault>,
+    ) -> Result<Option<(Owner, Previous)>, Fault> {
+        for (name, folder) in backups.iter().rev().map(|name| (name, name.path(&self.root))) {
             match Manifest::read(self.disk(), &folder) {
-                Ok(manifest) => return Ok(Some(Previous { folder, manifest })),
+                Ok(manifest) => return Ok(Some((origins.owner(name, &manifest), Previous { folder, manifest }))),
                 Err(fault @ Fault::Corrupt { .. }) => damage.push(fault),
                 Err(Fault::Incompatible { cause, .. }) => {
                     return Err(Fault::Incompatible { cause, advice: "take this release's backups into a new folder" });
@@ -215,15 +240,19 @@ impl Repository {
         deletions: &[(Instance, String)],
     ) -> Result<Pruned, Fault> {
         let (disk, root, mut pruned) = (self.disk(), &self.root, Pruned::default());
-        let (mut shape, mut kept, mut history) = (None, 0, KeptHistory::default());
+        let (mut owner, mut kept, mut history) = (None, 0, KeptHistory::default());
+        let origins = Origins::read(disk, root)?;
         // The instance of the backup that was visited last.
         let mut newer = Instance::ZERO;
-        for folder in names::backups(disk, root)?.iter().rev().map(|backup| backup.path(root)) {
+        for (name, folder) in names::backups(disk, root)?.iter().rev().map(|name| (name, name.path(root))) {
             let (read, later) = (Manifest::read(disk, &folder), newer);
             newer = read.as_ref().map_or(newer, |manifest| manifest.instance);
             let reason = match read {
                 Err(fault) => Some(format!("{}; remove it by hand", fault.without_advice())),
-                Ok(manifest) if *shape.get_or_insert(manifest.shape) != manifest.shape => {
+                Ok(manifest)
+                    if let own = origins.owner(name, &manifest)
+                        && *owner.get_or_insert(own) != own =>
+                {
                     Some("it belongs to another cluster".into())
                 }
                 Ok(manifest) if kept < keep.get() => {

@@ -47,6 +47,11 @@ pub struct Founding {
 }
 
 impl Founding {
+    /// Returns a random id of this founding. Two clusters that were restored from one backup share only a cluster id.
+    pub fn origin(&self) -> u64 {
+        self.disks.iter().fold(0, |sum, (_, disk)| sum.wrapping_add(*disk))
+    }
+
     /// Returns the cluster's first configuration.
     pub fn configuration(&self) -> Option<Configuration> {
         Configuration::new(1, self.disks.iter().map(|(member, _)| *member).collect(), Instance::ZERO)

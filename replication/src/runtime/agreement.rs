@@ -15,8 +15,7 @@ pub(super) fn agreement(founding: &Founding, log_file_len: u64) -> Agreement {
         Ok(bytes) => bytes,
         Err(error) => unreachable!("plain data can be encoded: {error}"),
     };
-    // Two clusters restored from one backup share a cluster id; their disk ids tell them apart.
-    let founded = disks.iter().fold(0_u64, |sum, (_, disk)| sum.wrapping_add(*disk)) as u32;
+    let founded = founding.origin() as u32;
     let description = format!(
         "cluster {cluster:016x} (founded as {founded:08x}), {segments} segments, values up to {max_value_len} \
          bytes, key hash {HASH_VERSION}, --log-file-mb {}",

@@ -29,6 +29,8 @@ use std::time::Duration;
 pub(super) struct Shared {
     pub(super) engine: Arc<Engine>,
     pub(super) options: ReplicaOptions,
+    /// See [`Replica::origin`](super::Replica::origin).
+    pub(super) origin: u64,
     pub(super) jobs: JobQueue,
     /// The replica thread has ended.
     pub(super) has_stopped: AtomicBool,
@@ -79,6 +81,7 @@ impl Shared {
     pub(super) fn new(
         engine: Arc<Engine>,
         options: ReplicaOptions,
+        origin: u64,
         node: &Node,
         waker: Waker,
         clock: Arc<AgreedClock>,
@@ -87,6 +90,7 @@ impl Shared {
             admission: Admission::new(Arc::clone(&engine)),
             engine,
             options,
+            origin,
             jobs: JobQueue::new(waker),
             has_stopped: AtomicBool::new(false),
             is_current: AtomicBool::new(false),

@@ -85,7 +85,7 @@ struct Taken {
     /// What `skink verify` takes, and the paths in it that belong to this backup.
     path: PathBuf,
     parts: Vec<String>,
-    /// The servers and the id of each cluster.
+    /// The servers and the origin of each cluster.
     clusters: Vec<(Connector, u64)>,
     /// Whether the report was written.
     written: ExitCode,
@@ -172,7 +172,7 @@ fn back_up(repository: &Repository, arguments: &BackupArguments) -> Result<Taken
         Fetched::Shards(shards) => return set::back_up(repository, &shards, arguments, started),
     };
     let written = finish(repository, &connector, (&added, &manifest), arguments, started)?;
-    let clusters = vec![(connector, manifest.shape.cluster)];
+    let clusters = vec![(connector, added.origin())];
     Ok(Taken { started, path: added.folder, parts: vec![".".into()], clusters, written })
 }
 
@@ -232,7 +232,7 @@ fn finish(
         bytes(added.fetched_bytes),
         bytes(added.bytes)
     );
-    for folder in repository.set_aside(manifest)? {
+    for folder in repository.set_aside(added)? {
         text += &format!("the backups from before the restore are in {}, and are never pruned\n", folder.display());
     }
     let prune = |keep| {

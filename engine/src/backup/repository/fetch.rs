@@ -48,6 +48,11 @@ pub trait Source {
     /// An error of the source or of the repository.
     type Error: From<Fault>;
 
+    /// Returns an id of its cluster that differs even between two restores of one backup, if it has one.
+    fn origin(&self) -> Option<u64> {
+        None
+    }
+
     /// Announces the calls of `hashes` and `read` that will probably follow, so that they can share a round trip.
     ///
     /// # Errors

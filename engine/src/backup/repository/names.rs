@@ -1,6 +1,6 @@
 //! The names in a repository.
 
-use crate::env::Disk;
+use crate::env::{Disk, Open};
 use crate::error::Fault;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,18 +9,22 @@ use std::time::{Duration, UNIX_EPOCH};
 pub(super) const MARKER: &str = "SKINK-BACKUPS";
 /// The file that lists the shards of the newest complete set, one name per line.
 pub(super) const SHARDS: &str = "SKINK-SHARDS";
+/// The file that tells [apart](super::origins) the restores of one backup.
+pub(super) const ORIGINS: &str = "SKINK-ORIGINS";
 /// The folder of the backup in progress.
 pub(super) const PARTIAL: &str = "partial";
 /// The extension of a backup that is being removed.
 pub(super) const PRUNED: &str = "pruned";
 
+/// The most bytes of a list that are read.
+const MAX_LIST_LEN: u64 = 1 << 20;
 /// The last millisecond of the year 9999.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
 /// A backup's name, such as `000007-20270101T030000Z`. The number orders the backups, because a clock can go back.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BackupName {
-    number: u64,
+    pub(super) number: u64,
     text: String,
 }
 
@@ -52,6 +56,22 @@ pub(super) fn backups(disk: &dyn Disk, root: &Path) -> Result<Vec<BackupName>, F
     backups.retain(|backup| disk.metadata(&backup.path(root)).is_ok_and(|metadata| metadata.is_folder));
     backups.sort();
     Ok(backups)
+}
+
+/// Returns the text of the file `name` in a repository, if it exists.
+pub(super) fn read_list(disk: &dyn Disk, root: &Path, name: &str) -> Result<Option<String>, Fault> {
+    // A missing or unreadable folder is reported when the caller opens `root`.
+    if !disk.list(root).is_ok_and(|names| names.iter().any(|it| it == name)) {
+        return Ok(None);
+    }
+    let path = root.join(name);
+    let read = || {
+        let file = disk.open(&path, Open::Read)?;
+        let mut bytes = vec![0; file.len()?.min(MAX_LIST_LEN) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(Some(String::from_utf8_lossy_owned(bytes)))
+    };
+    read().map_err(Fault::io("reading", &path))
 }
 
 pub(super) fn is_pruned(name: &str) -> bool {

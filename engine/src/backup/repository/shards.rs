@@ -3,14 +3,11 @@
 //! The newest backups of the listed shards form a set. A shard that was removed keeps its folder, but is not listed.
 
 use super::Repository;
-use super::names::{MARKER, PARTIAL, SHARDS};
-use crate::env::{Environment, Open};
+use super::names::{MARKER, ORIGINS, PARTIAL, SHARDS, read_list};
+use crate::env::Environment;
 use crate::error::Fault;
 use crate::files;
 use std::path::Path;
-
-/// The most bytes of the list that are read.
-const MAX_LIST_LEN: u64 = 1 << 16;
 
 impl Repository {
     /// Locks the repository of a shard inside this one, and creates it if it is absent.
@@ -43,7 +40,7 @@ impl Repository {
 
 fn is_valid(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    !["", MARKER, PARTIAL, SHARDS].contains(&name) && name.bytes().all(is_allowed)
+    !["", MARKER, ORIGINS, PARTIAL, SHARDS].contains(&name) && name.bytes().all(is_allowed)
 }
 
 /// Returns the shards of the newest complete set in `root`, or `None` if it holds no such set.
@@ -52,19 +49,8 @@ fn is_valid(name: &str) -> bool {
 /// Fails if the list is unreadable or malformed.
 pub fn shard_names(environment: &Environment, root: &Path) -> Result<Option<Vec<String>>, Fault> {
     let path = root.join(SHARDS);
-    // A missing or unreadable folder is reported later, when the caller opens `root`.
-    if !environment.disk.list(root).is_ok_and(|names| names.iter().any(|name| name == SHARDS)) {
-        return Ok(None);
-    }
-    let read = || {
-        let file = environment.disk.open(&path, Open::Read)?;
-        let mut bytes = vec![0; file.len()?.min(MAX_LIST_LEN) as usize];
-        file.read_exact_at(&mut bytes, 0)?;
-        Ok(bytes)
-    };
-    let names = Vec::from_iter(
-        String::from_utf8_lossy(&read().map_err(Fault::io("reading", &path))?).lines().map(String::from),
-    );
+    let Some(list) = read_list(environment.disk.as_ref(), root, SHARDS)? else { return Ok(None) };
+    let names = Vec::from_iter(list.lines().map(String::from));
     if names.is_empty() || !names.iter().all(|name| is_valid(name)) {
         return Err(Fault::Refused(format!("{} is not a list of shards; take a new backup", path.display())));
     }

@@ -318,6 +318,8 @@ impl ServerQuery {
 /// A subcommand of `BACKUP`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupRequest {
+    /// `ORIGIN`: answer with an id of the cluster, which every restore changes.
+    Origin,
     /// `BEGIN`: take a checkpoint, pin it for this connection, and answer with its manifest file.
     Begin,
     /// `HASH`: answer with one string that holds a hash for each block of the range.

@@ -38,8 +38,10 @@ pub(crate) fn execute(
     if request == BackupRequest::Begin && lease.is_held() {
         return pipeline.error(ALREADY_OPEN);
     }
-    let held = if request == BackupRequest::Done { Err(Absent::Closed) } else { lease.take() };
+    let needs_no_pin = matches!(request, BackupRequest::Origin | BackupRequest::Done);
+    let held = if needs_no_pin { Err(Absent::Closed) } else { lease.take() };
     match (request, held) {
+        (BackupRequest::Origin, _) => pipeline.frame(&Frame::bulk(format!("{:016x}", server.replica.origin()))),
         (BackupRequest::Done, _) => {
             transfer::confirm(server, &client_name(client));
             pipeline.ok();

@@ -25,6 +25,7 @@ pub(super) fn confirm(mut client: Client) -> Result<(), BackupError> {
 /// A checkpoint that a server keeps pinned for this connection.
 pub(super) struct Remote {
     client: Client,
+    origin: Option<u64>,
     /// The replies that were fetched ahead.
     expected: HashMap<Request, Reply>,
 }
@@ -36,9 +37,12 @@ impl Remote {
     /// Has the server take and pin a checkpoint.
     pub(super) fn begin(mut client: Client) -> Result<(Remote, Manifest), BackupError> {
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
+        // Release 0.6.0 has no origins.
+        let origin = bytes_of(client.request(&[b"BACKUP", b"ORIGIN"]).map_err(BackupError::Interrupted)?).ok();
+        let origin = origin.and_then(|id| u64::from_str_radix(str::from_utf8(&id).ok()?, 16).ok());
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(|error| BackupError::Unexpected(error.to_string()))?;
-        Ok((Remote { client, expected: HashMap::new() }, manifest))
+        Ok((Remote { client, origin, expected: HashMap::new() }, manifest))
     }
 
     /// Ends the pin. Unless the backup `is_done`, it counts only after [`confirm`]. That only affects the server's
@@ -77,6 +81,10 @@ fn read_requests((segment, range): &Part) -> impl Iterator<Item = Request> {
 
 impl Source for Remote {
     type Error = BackupError;
+
+    fn origin(&self) -> Option<u64> {
+        self.origin
+    }
 
     fn expect(&mut self, hashes: &[Part], reads: &[Part]) -> Result<(), BackupError> {
         let requests = Vec::from_iter(hashes.iter().map(hash_request).chain(reads.iter().flat_map(read_requests)));

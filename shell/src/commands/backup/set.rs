@@ -55,7 +55,7 @@ pub(super) fn back_up(
     let (mut written, mut clusters) = (Vec::new(), Vec::new());
     for ((repository, shard), (added, manifest)) in repositories.iter().zip(shards).zip(&staged) {
         written.push(finish(repository, &shard.connector, (added, manifest), arguments, started)?);
-        clusters.push((shard.connector.clone(), manifest.shape.cluster));
+        clusters.push((shard.connector.clone(), added.origin()));
     }
     written.push(report::output("the set is complete: exactly one shard owns each slot\n"));
     let written = written.into_iter().find(|code| *code != ExitCode::SUCCESS).unwrap_or(ExitCode::SUCCESS);

@@ -148,7 +148,7 @@ const OWN: &[(Needs, &str)] = &[
     (Both, "SET KEY 1 IFNE 2, DELEX KEY IFNE 2, DELIFEQ KEY 2, ZADD KEY INCR 1 m"),
     (ReadAll, "EXPORT BEGIN, EXPORT NEXT 0, EXPORT NEXT 1, EXPORT READ 0 GET k, EXPORT DELIVERIES, CHECKPOINT HOLD 1"),
     (ReadAll, "BACKUP BEGIN, BACKUP HASH 0 0 1, BACKUP READ 0 0 1, BACKUP ARCHIVE, BACKUP OPEN 0, BACKUP END"),
-    (ReadAll, "BACKUP RELEASE, BACKUP DONE"),
+    (ReadAll, "BACKUP RELEASE, BACKUP DONE, BACKUP ORIGIN"),
 ];
 
 /// Statements, with the commands whose permissions they need. `SHOW` is added for every topic.

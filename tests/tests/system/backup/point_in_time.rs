@@ -135,7 +135,7 @@ fn flushall_is_undone_from_remote_backups() {
     let history = run(["shell", "--connect", server.address(), "-c", "SHOW HISTORY"]).text;
     assert!(history.contains(&flush.to_string()), "{history}");
     back_up();
-    assert_eq!(fs::read_dir(&to).unwrap().count(), 2, "the marker and one backup");
+    assert_eq!(fs::read_dir(&to).unwrap().count(), 3, "the marker, the origins and one backup");
     assert_restores(&to, "--before", flush, &state);
     assert_restores(&to, "--until", early, &early_state);
     let verified = verify(&to);
@@ -365,8 +365,8 @@ fn verify_names_any_missing_file_of_a_backup() {
         for (suffix, least) in [".seg", ".idx", ".wal"].into_iter().zip(least) {
             assert!(paths.iter().filter(|path| text(path).ends_with(suffix)).count() >= least, "{suffix}: {paths:?}");
         }
-        // Removing a whole backup from a repository is allowed.
-        for path in paths.iter().filter(|path| path.is_file() || path.parent() != Some(&remote)) {
+        // Removing a whole backup from a repository is allowed, and no backup needs the list of origins.
+        for path in paths.iter().filter(|path| path.ends_with("SKINK-BACKUPS") || path.parent() != Some(&remote)) {
             fs::rename(path, &aside).unwrap();
             let ended = run(["verify", text(backup)]);
             let name = path.file_name().unwrap().to_str().unwrap();

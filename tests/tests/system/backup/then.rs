@@ -56,3 +56,36 @@ fn restored_cluster_continues_in_its_folder() {
     }
     refused(original.address(), &to, &keep, "whose backups were set aside");
 }
+
+#[test]
+fn two_restores_of_one_backup_never_prune_each_other() {
+    let _watchdog = Watchdog::minutes(5, "two_restores_of_one_backup_never_prune_each_other");
+    let (folder, original) = (tempfile::tempdir().unwrap(), Server::start(SMALL));
+    let [source, to, seen] = ["source", "backups", "seen"].map(|name| folder.path().join(name));
+    original.wire().exchange("SET a 1", "+OK");
+    backup(original.address(), &source, &[]);
+    let command = format!(r#"echo "$SKINK_BACKUP_CLUSTER" >> {}"#, text(&seen));
+    let options = ["--keep", "2", "--then", &command];
+    let restored = ["first", "second"].map(|name| {
+        restore_well(&source, &folder.path().join(name), 1);
+        let server = Server::on(&folder.path().join(name), &[]);
+        for _ in 0..3 {
+            server.wire().exchange(&format!("SET a {name}"), "+OK");
+            backup(server.address(), &to, &options);
+        }
+        server
+    });
+    let earlier = Vec::from_iter(ending(&to, "").into_iter().filter(|it| text(it).contains("/earlier.")));
+    assert!(earlier.len() == 1 && backups(&earlier[0]).len() == 2 && backups(&to).len() == 2, "{earlier:?}");
+    let seen = fs::read_to_string(seen).unwrap();
+    let mut ids = Vec::from_iter(seen.lines());
+    ids.dedup();
+    assert!(ids.len() == 2 && text(&earlier[0]).ends_with(ids[0]), "{ids:?}");
+    refused(restored[0].address(), &to, &options, "whose backups were set aside");
+
+    // The backups of a release without origins belong to the cluster that comes next.
+    fs::remove_file(to.join("SKINK-ORIGINS")).unwrap();
+    assert!(!backup(restored[1].address(), &to, &["--keep", "1"]).contains("earlier") && backups(&to).len() == 1);
+    fs::write(to.join("SKINK-ORIGINS"), "1 2").unwrap();
+    refused(restored[1].address(), &to, &[], "SKINK-ORIGINS is corrupt; remove it");
+}

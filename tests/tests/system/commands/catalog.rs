@@ -306,6 +306,7 @@ const SERVER: &[(&str, &str)] = &[
     ("BACKUP END", "-ERR this connection has no backup in progress..."),
     ("BACKUP RELEASE", "-ERR this connection has no backup in progress..."),
     ("BACKUP DONE", "+OK"),
+    ("BACKUP ORIGIN x", "-ERR wrong number of arguments..."),
     ("BACKUP BEGIN x", "-ERR wrong number of arguments..."),
     ("BACKUP HELP", "[..."),
     ("COMPACT", "[\"bytes_before\" :..."),

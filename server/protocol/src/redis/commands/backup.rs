@@ -49,6 +49,11 @@ const BACKUP_SUBCOMMANDS: &[CommandSpec] = &[
         .runs(AFTER_ALL, "Ends the pin without confirming the backup.", |_| Ok(backup(BackupRequest::Release))),
     row(V0_7, "backup|done", 2, STEP)
         .runs(AFTER_ALL, "Confirms a backup that was released.", |_| Ok(backup(BackupRequest::Done))),
+    row(V0_7, "backup|origin", 2, STEP).runs(
+        AFTER_ALL,
+        "Returns an id of the cluster, which every restore changes.",
+        |_| Ok(backup(BackupRequest::Origin)),
+    ),
     row(V0_2, "backup|help", 2, Flags::LOADING).help(),
 ];
 

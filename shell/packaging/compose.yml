@@ -65,7 +65,7 @@ services:
       <<: *login
       SKINK_CONNECT: skink-1:7379,skink-2:7379,skink-3:7379
       RESTIC_PASSWORD_FILE: /var/lib/skink/restic.password
-      RESTIC_REPOSITORY: ${RESTIC_REPOSITORY:-}
+      RESTIC_REPOSITORY: ${RESTIC_REPOSITORY:-none}
       AWS_ACCESS_KEY_ID: ${AWS_ACCESS_KEY_ID:-}
       AWS_SECRET_ACCESS_KEY: ${AWS_SECRET_ACCESS_KEY:-}
     restart: unless-stopped

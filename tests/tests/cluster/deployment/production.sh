@@ -121,7 +121,8 @@ has_progress() { [ "$(wc -l < jobs.out)" -ge "$1" ]; }
 advance() { eventually has_progress $(($(wc -l < jobs.out) + 20)); }
 advance
 
-# A backup whose upload fails does not count.
+# A backup does not count without a bucket, or if its upload fails.
+if back_up; then false; fi
 on 1 sh -c 'echo RESTIC_REPOSITORY=/proc/nowhere >> /etc/skink/backup.env'
 if back_up; then false; fi
 grep -q '^last_backup_age_seconds:-1' <(admin shell -c INFO)

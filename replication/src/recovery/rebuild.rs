@@ -225,8 +225,7 @@ impl Rebuild {
         };
         let is_member = match &label {
             Some(label) => label.own == own && label.founding.is_some(),
-            // Just after a rebuild, the catalog has counted no start yet. Only a member has old copies.
-            None => was_member(&catalog)? || !directory.old_copies(environment)?.is_empty(),
+            None => was_member(environment, &directory, &catalog)?,
         };
         if !is_member {
             return Err(fault);
@@ -371,9 +370,9 @@ impl Rebuild {
 }
 
 /// Returns whether a directory without a label has belonged to a cluster: a standalone server does not count its
-/// starts.
-pub(crate) fn was_member(catalog: &Catalog) -> Result<bool, Fault> {
-    Ok(catalog.last_incarnation()?.is_some())
+/// starts. Just after a rebuild, no start has been counted yet either, but only a member has old copies.
+pub(crate) fn was_member(environment: &Environment, directory: &Directory, catalog: &Catalog) -> Result<bool, Fault> {
+    Ok(catalog.last_incarnation()?.is_some() || !directory.old_copies(environment)?.is_empty())
 }
 
 /// Returns the size of the live records in the newest checkpoint with a readable manifest, or 0 if there is none or

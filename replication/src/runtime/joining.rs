@@ -247,7 +247,8 @@ fn read_label(
     let shown = root.display();
     let is_made = Directory::at(root).has_format(environment)?;
     let Some(bytes) = label::read(environment, root)? else {
-        if is_made && was_member(&Catalog::read_only(environment, &Directory::at(root).catalog())?)? {
+        let directory = Directory::at(root);
+        if is_made && was_member(environment, &directory, &Catalog::read_only(environment, &directory.catalog())?)? {
             return Err(Fault::corrupt(&label::path_in(root), 0, "the file is missing"));
         }
         let restored = is_made.then(|| restored_in(environment, root)).transpose()?;

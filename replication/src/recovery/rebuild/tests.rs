@@ -1,6 +1,6 @@
 //! Tests of when a rebuild may begin, and of its steps on a simulated disk.
 
-use super::{Attempt, Rebuild, Report, check_not_due, keep_rolled_back_copies};
+use super::{Attempt, Rebuild, Report, check_not_due, keep_rolled_back_copies, was_member};
 use crate::cluster::bootstrap::{Announcement, Founding, Label};
 use crate::paxos::{Configuration, ReplicaId};
 use crate::repair_log::{RepairKind, RepairLog};
@@ -221,6 +221,7 @@ fn repeated_rebuilds_keep_at_most_two_copies_and_delete_none() {
         kept.push(member.files(root()));
         member.start().unwrap();
         assert!(member.label().incarnation > incarnation, "although the clock stands still");
+        assert!(was_member(&member.environment, &Directory::at(root()), &member.catalog()).unwrap());
         member.corrupt();
     }
     assert!(member.start().unwrap_err().to_string().contains("replace the disk"));

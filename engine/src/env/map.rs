@@ -191,7 +191,32 @@ impl Reader {
     pub fn read_around(&self) -> ReadAround {
         self.shared.read_around()
     }
+
+    /// Notes which of the published pages are in memory.
+    pub fn cached_pages(&self) -> CachedPages {
+        let len = if self.shared.is_file() { self.shared.shown.load(Ordering::Acquire) as usize } else { 0 };
+        let mut states = vec![1; len.div_ceil(rustix::param::page_size())];
+        // SAFETY: the call writes one byte for each page of the range. If it fails, all pages count as cached.
+        unsafe { libc::mincore(self.shared.base().cast(), len, states.as_mut_ptr()) };
+        CachedPages(states)
+    }
+
+    /// Removes from memory the pages that were not there `before`, so that the next ones displace nothing else.
+    pub fn evict_all_but(&self, before: &CachedPages) {
+        let mut start = self.shared.base();
+        for run in before.0.chunk_by(|a, b| a & 1 == b & 1) {
+            let len = run.len() * rustix::param::page_size();
+            if run[0] & 1 == 0 {
+                // SAFETY: a hint: it changes no memory, and fails for an address that is not mapped.
+                let _ = unsafe { rustix::mm::madvise(start.cast(), len, rustix::mm::Advice::LinuxPageOut) };
+            }
+            start = start.wrapping_add(len);
+        }
+    }
 }
+
+/// Which pages of a file were in memory at some time.
+pub struct CachedPages(Vec<u8>);
 
 /// Installs a handler for SIGBUS that [records](super::read_errors::record) the address, and then ends the process.
 pub(super) fn handle_bus_errors() {

@@ -9,7 +9,7 @@
 use super::record::{Pointer, Record};
 use crate::command::Stored;
 use crate::env::BLOCK;
-use crate::env::map::{Appender, Growth, ReadAround, Reader};
+use crate::env::map::{Appender, CachedPages, Growth, ReadAround, Reader};
 use crate::error::Fault;
 use crate::files::page::PAGE_LEN;
 use crate::key::{FileId, Key, RECORD_ALIGN, RECORD_HEAD_LEN};
@@ -91,6 +91,16 @@ impl SegmentFile {
     /// Returns whether its pages are read one by one, because the data exceeds the page cache.
     pub(super) fn may_be_cold(&self) -> bool {
         self.reader.may_be_cold()
+    }
+
+    /// Notes which pages are in memory, unless the data fits in the page cache.
+    pub(crate) fn cached_pages(&self) -> Option<CachedPages> {
+        self.may_be_cold().then(|| self.reader.cached_pages())
+    }
+
+    /// Removes from memory the pages that were not there `before`.
+    pub(crate) fn evict_all_but(&self, before: &CachedPages) {
+        self.reader.evict_all_but(before);
     }
 
     /// Iterates over the keys of these records, with prefetching.

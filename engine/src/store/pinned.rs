@@ -8,6 +8,7 @@ use crate::command::Ownership;
 use crate::command::{Command, EvaluationSettings, Order, Plan, Range, Reply};
 use crate::command::{Context, RangeView, ReadTime, Stored, View, Walk};
 use crate::command::{evaluate, read_large, read_local, read_scanned};
+use crate::env::map::CachedPages;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
@@ -54,6 +55,8 @@ pub struct PinnedCut {
     remembered: Mutex<HashMap<KeyBuf, Pointer>>,
     /// The latest merges that have stopped early. The next page of a range continues its merge.
     stopped: Mutex<VecDeque<(Space, Merge)>>,
+    /// What was in memory of each file in which an unsorted walk has stopped. The walk leaves nothing else there.
+    cached_before: Mutex<HashMap<usize, CachedPages>>,
 }
 
 impl Drop for PinnedCut {
@@ -80,6 +83,7 @@ impl PinnedCut {
             files,
             remembered: Mutex::default(),
             stopped: Mutex::default(),
+            cached_before: Mutex::default(),
         }
     }
 
@@ -260,13 +264,14 @@ impl InSpace<'_> {
                 Some(key) if segment == first => range.after(key.clone(), Order::Ascending),
                 _ => range.clone(),
             };
-            if cut.segments[segment].length == 0 {
-                continue;
-            }
+            let Some((file, _)) = self.file(segment)? else { continue };
+            let cached = cut.cached_before.lock().remove(&segment).or_else(|| file.cached_pages());
             let _read_around = cut.with(segment, |installed| installed.prepare_range(space, &rest))?;
             if Merge::new(segment..segment + 1, rest, Order::Ascending).run(self, reading, visit)? == Walk::Stop {
+                cut.cached_before.lock().extend(cached.map(|pages| (segment, pages)));
                 break;
             }
+            cached.iter().for_each(|pages| file.evict_all_but(pages));
         }
         Ok(())
     }

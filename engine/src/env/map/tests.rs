@@ -1,6 +1,6 @@
 //! Mappings of real files.
 
-use super::Appender;
+use super::{Appender, CachedPages};
 use crate::env::{Disk, Open, RealDisk};
 use std::path::Path;
 
@@ -41,6 +41,25 @@ fn published_bytes_are_not_overwritten() {
     drop(other);
     assert!(appender.overwrite(0, 3, |room| room.copy_from_slice(b"NEW")));
     assert_eq!(appender.get(0, 7), Some(&b"NEWTAIL"[..]));
+}
+
+#[test]
+fn scan_leaves_in_memory_what_was_there() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut appender, bytes) = (appender(folder.path(), 1 << 30), vec![7; 16 << 20]);
+    append(&mut appender, &bytes);
+    appender.file().sync_data().unwrap();
+    let reader = appender.reader();
+    let count = |pages: &[u8]| pages.iter().filter(|state| *state & 1 == 1).count();
+    let mut before = reader.cached_pages();
+    let half = before.0.len() / 2;
+    before.0[half..].fill(0);
+    reader.evict_all_but(&before);
+    let CachedPages(after) = reader.cached_pages();
+    // A file system in memory has nowhere to put its pages, and another one can keep a few.
+    let is_tmpfs = rustix::fs::statfs(folder.path()).unwrap().f_type == libc::TMPFS_MAGIC;
+    assert!(count(&after[..half]) > half / 2 && (is_tmpfs || count(&after[half..]) < half / 2));
+    assert!(reader.get(0, bytes.len()) == Some(&bytes[..]));
 }
 
 #[test]

@@ -113,6 +113,14 @@ impl<'a> Key<'a> {
     }
 }
 
+/// Returns the first 16 bytes of a name as a number, padded with zeros. Where these differ, they order the names.
+#[inline]
+pub fn leading_bytes(name: &[u8]) -> u128 {
+    let (mut start, len) = ([0; size_of::<u128>()], name.len().min(size_of::<u128>()));
+    start[..len].copy_from_slice(&name[..len]);
+    u128::from_be_bytes(start)
+}
+
 /// An owned [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyBuf {

@@ -4,6 +4,7 @@
 //! The file is read rather than mapped, so an unreadable page yields an error instead of killing the process. Verified
 //! bytes are passed to a callback in order, which lets the caller copy exactly the data that was verified.
 
+use super::delta::table_hash;
 use super::image::{Image, ImageBuilder};
 use super::install::{Place, SEGMENT_MAGIC, SegmentFileHeader, open_image};
 use super::rebuild::{DISAGREES, OUTDATED};
@@ -12,9 +13,8 @@ use super::{Pointer, Record, SegmentCut, Totals};
 use crate::env::{DiskFile, Open};
 use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
-use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId};
-use hashbrown::HashMap;
-use std::hash::RandomState;
+use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId, leading_bytes};
+use hashbrown::HashTable;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -98,15 +98,16 @@ pub(crate) fn check_and_index(
     cut: &SegmentCut,
     file: (&Path, Arc<dyn DiskFile>),
 ) -> Result<Vec<u8>, Fault> {
-    let entries = index_entries(place, &newest_versions(place, id, cut, file, &mut |_| Ok(()), None, |_| ())?);
+    let entries = index_entries(&newest_versions(place, id, cut, file, &mut |_| Ok(()), None, |_| ())?);
     Ok(ImageBuilder::of(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
 }
 
 /// Returns the digest and the newest record of each key, in key order.
-fn index_entries<T>(place: &Place, newest: &Newest<T>) -> Vec<(u32, Pointer)> {
-    let mut keys = Vec::from_iter(newest.iter().map(|(key, (pointer, ..))| (key, *pointer)));
-    keys.sort_unstable();
-    keys.into_iter().map(|(key, pointer)| (KeyHash::of(key.as_key(), place.seed).digest(), pointer)).collect()
+fn index_entries<T>(newest: &Newest<T>) -> Vec<(u32, Pointer)> {
+    // A key's first bytes decide most comparisons.
+    let mut keys = Vec::from_iter(newest.iter().map(|it| ((it.key.space, leading_bytes(&it.key.name)), it)));
+    keys.sort_unstable_by(|(a, first), (b, second)| a.cmp(b).then_with(|| first.key.cmp(&second.key)));
+    keys.into_iter().map(|(_, it)| (it.digest, it.pointer)).collect()
 }
 
 /// Verifies a segment file, and compares `image` with it. `examine` sees each record after it has been verified.
@@ -120,22 +121,30 @@ pub(crate) fn check_and_examine<T>(
     examine: impl FnMut(&Record<'_>) -> Option<T>,
 ) -> Result<Vec<(u64, T)>, Fault> {
     let file = place.environment.disk.open(path, Open::Read).map_err(Fault::io("opening", path))?;
-    let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()), image, examine)?.into_values();
-    let mut found = Vec::from_iter(newest.filter_map(|(pointer, _, found)| Some((pointer.offset(), found?))));
+    let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()), image, examine)?.into_iter();
+    let mut found = Vec::from_iter(newest.filter_map(|it| Some((it.pointer.offset(), it.found?))));
     found.sort_unstable_by_key(|(offset, _)| *offset);
     Ok(found)
 }
 
-/// Maps each key to its newest version: the pointer, the contribution to the totals, and what the caller has found.
-type Newest<T> = HashMap<KeyBuf, (Pointer, Contribution, T), RandomState>;
+/// The newest version of a key, and what the caller has found in it.
+struct Version<T> {
+    key: KeyBuf,
+    digest: u32,
+    pointer: Pointer,
+    adds: Contribution,
+    found: T,
+}
+
+type Newest<T> = HashTable<Version<T>>;
 
 fn pointer_sum<T>(newest: &Newest<T>) -> u64 {
-    newest.values().fold(0, |sum, (pointer, ..)| sum.wrapping_add(pointer.to_bits()))
+    newest.iter().fold(0, |sum, it| sum.wrapping_add(it.pointer.to_bits()))
 }
 
 /// The one pass behind all checks of a segment file. It verifies the header page, each record and its link to the key's
 /// previous version, and then the totals and the sum of pointers in the cut.
-fn newest_versions<T: Default>(
+fn newest_versions<T>(
     place: &Place,
     id: SegmentId,
     cut: &SegmentCut,
@@ -151,11 +160,12 @@ fn newest_versions<T: Default>(
     let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
     check_header_page(place, id, cut, path, window.get(0, PAGE_LEN))?;
-    let (mut newest, mut totals) = (Newest::<T>::default(), Totals::default());
+    let expected = cut.totals.live_records.min(cut.length / RECORD_HEAD_LEN as u64);
+    let (mut newest, mut totals) = (Newest::<T>::with_capacity(expected as usize), Totals::default());
     let mut offset = PAGE_LEN as u64;
     loop {
         if let Some(image) = image.take_if(|image| image.covered.length == offset) {
-            image.compare(place, &newest, totals);
+            image.compare(&newest, totals);
         }
         if offset >= cut.length {
             break;
@@ -171,13 +181,18 @@ fn newest_versions<T: Default>(
         if hash.segment(place.segments) != id {
             return Err(damaged("record key belongs to another segment"));
         }
-        let known = newest.entry(record.key.to_buf()).or_default();
-        if record.head.previous != known.0 {
+        let (digest, adds) = (hash.digest(), Contribution::of(&record.head, hash));
+        let known = newest.find_entry(table_hash(digest), |it| it.key.as_key() == record.key).map(|it| it.remove().0);
+        let (key, previous, replaced) = match known {
+            Ok(known) => (known.key, known.pointer, known.adds),
+            Err(_) => (record.key.to_buf(), Pointer::default(), Contribution::default()),
+        };
+        if record.head.previous != previous {
             return Err(damaged("record does not point to its key's previous version"));
         }
-        let adds = Contribution::of(&record.head, hash);
-        totals.replace(record.key.space, known.1, adds);
-        *known = (record.pointer, adds, examine(&record));
+        totals.replace(record.key.space, replaced, adds);
+        let version = Version { key, digest, pointer: record.pointer, adds, found: examine(&record) };
+        newest.insert_unique(table_hash(digest), version, |it| table_hash(it.digest));
         offset = record.end();
     }
     if offset != cut.length || totals != cut.totals {
@@ -242,8 +257,8 @@ impl ImageCheck {
         }))
     }
 
-    fn compare<T>(&mut self, place: &Place, newest: &Newest<T>, totals: Totals) {
-        let mut entries = index_entries(place, newest).into_iter();
+    fn compare<T>(&mut self, newest: &Newest<T>, totals: Totals) {
+        let mut entries = index_entries(newest).into_iter();
         let digest_of = |pointer| entries.next().filter(|entry| entry.1 == pointer).map(|(digest, _)| digest);
         self.agrees = (totals, pointer_sum(newest)) == (self.covered.totals, self.covered.pointer_sum)
             && self.image.is_consistent(digest_of) == Ok(true)

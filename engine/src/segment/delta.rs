@@ -38,7 +38,7 @@ pub struct Delta {
     sorted_len: usize,
 }
 
-fn table_hash(digest: u32) -> u64 {
+pub(super) fn table_hash(digest: u32) -> u64 {
     // The table wants entropy in the high bits too.
     u64::from(digest).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -3,6 +3,7 @@
 
 use crate::command::{Order, Range, Stored, Walk};
 use crate::error::Fault;
+use crate::key::leading_bytes;
 use crate::segment::{Pointer, Reading, Record, SegmentFile};
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -54,9 +55,7 @@ struct NextKey<'a> {
 
 impl NextKey<'_> {
     fn new(key: &[u8], lane: usize, order: Order) -> NextKey<'_> {
-        let (mut start, len) = ([0; size_of::<u128>()], key.len().min(size_of::<u128>()));
-        start[..len].copy_from_slice(&key[..len]);
-        let start = u128::from_be_bytes(start);
+        let start = leading_bytes(key);
         NextKey { rank: if order == Order::Ascending { !start } else { start }, key, lane: lane as u32, order }
     }
 }

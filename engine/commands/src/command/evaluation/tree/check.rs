@@ -75,7 +75,8 @@ impl Check<'_, '_> {
             // In a branch, a key is a child's lower bound. The first child has none, unless it is a long leaf.
             let is_ordered = match self.previous.as_deref() {
                 _ if !self.has_keys => key.is_empty(),
-                previous if node.is_leaf() => start <= key && previous.is_none_or(|previous| previous < key),
+                // An empty slice points to unmapped memory, on which a vectorized `memcmp` is very slow.
+                previous if node.is_leaf() => (start.is_empty() || start <= key) && previous.is_none_or(|it| it < key),
                 _ if index == 0 => key.is_empty() || node.link(0).is_long,
                 previous => previous.is_none_or(|previous| previous < key || separator::is_ambiguous(key, previous)),
             };

@@ -240,10 +240,11 @@ impl Plan {
     fn describe_parts(&mut self, seed: u64) {
         let Planned { command, overall, parts, keys, names, .. } = &mut *self.0;
         // Most parts have one short key.
-        let count = command.parts().len();
-        parts.reserve(count);
-        keys.reserve(count);
-        names.reserve(24 * count);
+        if let count @ 2.. = command.parts().len() {
+            parts.reserve(count);
+            keys.reserve(count);
+            names.reserve(24 * count);
+        }
         for part in command.parts() {
             let (description, earlier_keys) = (part.action.describe(), keys.len());
             let footprint = description.named_keys(part.database, |key, usage| add_key(keys, names, key, usage, seed));

@@ -96,8 +96,22 @@ struct Percentile {
 
 struct Values {
     fraction: f64,
-    /// A window keeps them nearly sorted, which makes sorting them again quick.
     all: Vec<f64>,
+    /// How many of the first values are in order.
+    sorted: usize,
+}
+
+impl Values {
+    fn sort(&mut self) {
+        // A sliding window adds one value at a time.
+        if self.sorted + 1 == self.all.len() {
+            let place = self.all[..self.sorted].partition_point(|it| it.total_cmp(&self.all[self.sorted]).is_le());
+            self.all[place..].rotate_right(1);
+        } else if self.sorted < self.all.len() {
+            self.all.sort_by(f64::total_cmp);
+        }
+        self.sorted = self.all.len();
+    }
 }
 
 impl Percentile {
@@ -114,7 +128,7 @@ impl Percentile {
 
 impl Aggregate<Values, Option<f64>> for Percentile {
     fn init(&self, call: &mut Context<'_>) -> Result<Values> {
-        Ok(Values { fraction: self.fraction(call)?, all: Vec::new() })
+        Ok(Values { fraction: self.fraction(call)?, all: Vec::new(), sorted: 0 })
     }
 
     fn step(&self, call: &mut Context<'_>, values: &mut Values) -> Result<()> {
@@ -135,16 +149,19 @@ impl Aggregate<Values, Option<f64>> for Percentile {
 
 impl WindowAggregate<Values, Option<f64>> for Percentile {
     fn value(&self, values: Option<&mut Values>) -> Result<Option<f64>> {
-        let Some(Values { fraction, all }) = values.filter(|values| !values.all.is_empty()) else { return Ok(None) };
-        all.sort_by(f64::total_cmp);
+        let Some(values) = values.filter(|values| !values.all.is_empty()) else { return Ok(None) };
+        values.sort();
+        let Values { fraction, all, .. } = values;
         let position = *fraction * (all.len() - 1) as f64;
         let (below, above) = (all[position as usize], all[position.ceil() as usize]);
         Ok(Some(if self.interpolates { below + (above - below) * position.fract() } else { below }))
     }
 
     fn inverse(&self, call: &mut Context<'_>, values: &mut Values) -> Result<()> {
-        if let Some(index) = number(call, 0).and_then(|old| values.all.iter().position(|it| *it == old)) {
+        values.sort();
+        if let Some(index) = number(call, 0).and_then(|old| values.all.binary_search_by(|it| it.total_cmp(&old)).ok()) {
             values.all.remove(index);
+            values.sorted -= 1;
         }
         Ok(())
     }
@@ -172,6 +189,8 @@ mod tests {
         assert_eq!(answer(&format!("json_array({totals}) FROM t")).unwrap(), "[3.0,10.0,1.75,2.0,null]");
         let moving = "json_group_array(m) FROM (SELECT median(x) OVER (ORDER BY x ROWS 1 PRECEDING) AS m FROM t)";
         assert_eq!(answer(moving).unwrap(), "[null,1.0,1.5,3.0,7.0]");
+        let unordered = moving.replace("ORDER BY x ROWS 1", "ROWS 2");
+        assert_eq!(answer(&unordered).unwrap(), "[4.0,2.5,2.5,5.5,6.0]");
         assert!(answer("percentile(x, 101) FROM t").unwrap_err().contains("between 0 and 100"));
         assert!(answer("percentile(1, x) FROM t WHERE x").unwrap_err().contains("the same second argument"));
     }

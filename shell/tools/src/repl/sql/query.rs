@@ -32,7 +32,7 @@ const PAGE_BYTES: usize = 4 << 20;
 /// How often a query may start again with other columns. Each attempt can reach rows that the last one did not.
 const MAX_RESTARTS: usize = 3;
 /// SQLite sorts in memory up to this many KiB, and beyond that in temporary files.
-const SORT_MEMORY_KIB: usize = 16 << 10;
+const SORT_MEMORY_KIB: usize = 4 << 10;
 /// The number of SQLite's instructions between two checks for Ctrl-C.
 const STEPS_PER_CHECK: i32 = 10_000;
 

@@ -59,6 +59,9 @@ pub struct Settings {
     /// The Valkey binary.
     #[arg(long, value_name = "PROGRAM", default_value = "valkey-server")]
     valkey: PathBuf,
+    /// The Redis binary.
+    #[arg(long, value_name = "PROGRAM", default_value = "redis-server")]
+    redis: PathBuf,
     /// The Kvrocks binary.
     #[arg(long, value_name = "PROGRAM", default_value = "kvrocks")]
     kvrocks: PathBuf,
@@ -115,11 +118,17 @@ impl Settings {
         Contender::new(name, system, program, replicas)
     }
 
-    /// Returns Skink, Valkey and a third system, all with its number of replicas.
-    fn compared_with(&self, third: Contender) -> [Contender; 3] {
-        let replicas = third.replicas;
-        let valkey = self.contender("valkey", System::Valkey, replicas).options(NO_REWRITES);
-        [self.contender("skink", System::Skink, replicas), valkey, third]
+    /// Returns Skink, Valkey and Redis, with `suffix` after their names. Redis runs exactly like Valkey.
+    fn skink_and_peers(&self, suffix: &str, replicas: usize) -> [Contender; 3] {
+        let contender = |name, system| self.contender(&format!("{name}{suffix}"), system, replicas);
+        let peer = |name| contender(name, System::Valkey).options(NO_REWRITES);
+        [contender("skink", System::Skink), peer("valkey"), Contender { program: self.redis.clone(), ..peer("redis") }]
+    }
+
+    /// Returns Skink, Valkey, Redis and another system, all with its number of replicas.
+    fn compared_with(&self, other: Contender) -> [Contender; 4] {
+        let [skink, valkey, redis] = self.skink_and_peers("", other.replicas);
+        [skink, valkey, redis, other]
     }
 
     fn start(&self, contender: Contender) -> Result<Cluster> {
@@ -318,9 +327,9 @@ impl<'a> Run<'a> {
         self.rounds(clusters, measure);
     }
 
-    /// Compares Skink and Valkey with a third system.
-    fn throughput(&mut self, third: Contender) {
-        let (settings, contenders) = (self.settings, self.settings.compared_with(third));
+    /// Compares Skink, Valkey and Redis with another system.
+    fn throughput(&mut self, other: Contender) {
+        let (settings, contenders) = (self.settings, self.settings.compared_with(other));
         let workload = settings.workload();
         self.on_clusters(contenders, workload, |cluster| scenario::throughput(cluster, &TRAFFIC, settings.window()));
     }
@@ -331,14 +340,12 @@ impl<'a> Run<'a> {
             Ok(disk) => Arc::new(disk),
             Err(error) => return self.results.add_failure("disk", &error),
         };
-        let contenders = [
-            settings.contender("skink-1", System::Skink, 1),
-            settings.contender("valkey-1", System::Valkey, 1).options(NO_REWRITES),
-            settings.contender("etcd-1", System::Etcd, 1),
-            settings.contender("skink-3", System::Skink, 3),
-            settings.contender("etcd-3", System::Etcd, 3),
-        ]
-        .map(|contender| Contender { slow_disk: Some(Arc::clone(&disk)), ..contender });
+        let systems = |replicas| {
+            let etcd = settings.contender(&format!("etcd-{replicas}"), System::Etcd, replicas);
+            settings.skink_and_peers(&format!("-{replicas}"), replicas).into_iter().chain([etcd])
+        };
+        let on_slow_disk = |contender| Contender { slow_disk: Some(Arc::clone(&disk)), ..contender };
+        let contenders = Vec::from_iter([1, 3].into_iter().flat_map(systems).map(on_slow_disk));
         self.results.set_fact("half-window", (settings.window() / 2).as_secs_f64());
         self.results.set_fact("short-window", settings.short_window().as_secs_f64());
         self.on_clusters(contenders.clone(), Workload::new(settings.keys, 100, 1), |cluster| {

@@ -206,9 +206,11 @@ pub(super) fn throughput(server: &Results, cluster: &Results) -> String {
     let rows = [
         ("Skink, 1 server", server.get("skink", "set")),
         ("Valkey, 1 server", server.get("valkey", "set")),
+        ("Redis, 1 server", server.get("redis", "set")),
         ("Kvrocks, 1 server", server.get("kvrocks", "set")),
         ("Skink, 3 replicas", cluster.get("skink", "set")),
         ("Valkey, 3 replicas", cluster.get("valkey", "set")),
+        ("Redis, 3 replicas", cluster.get("redis", "set")),
         ("etcd, 3 replicas", cluster.get("etcd", "set")),
     ];
     let max = rows.iter().filter_map(|(_, series)| series.map(Series::median)).fold(0.0, f64::max) / 1e3;

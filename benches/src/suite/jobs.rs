@@ -1,6 +1,6 @@
 //! The sections with BullMQ and Sidekiq. Every measurement gets new servers, because it needs an empty queue.
 
-use super::{NO_REWRITES, Run, Settings, thousands};
+use super::{Run, Settings, thousands};
 use crate::Result;
 use crate::cluster::{Cluster, Contender, Postgres, System};
 use crate::results::Measurement;
@@ -19,7 +19,7 @@ fn start(settings: &Settings, contender: &Contender) -> Result<Cluster> {
 impl Run<'_> {
     pub(super) fn jobs(&mut self) {
         let settings = self.settings;
-        let mut contenders = [self.skink_and_valkey("1", 1), self.skink_and_valkey("3", 3)].concat();
+        let mut contenders = [settings.skink_and_peers("-1", 1), settings.skink_and_peers("-3", 3)].concat();
         contenders.push(settings.contender("postgres-1", System::Postgres, 1));
         self.with_client(jobs::install_bullmq, contenders, |contender| {
             if contender.system == System::Postgres {
@@ -77,14 +77,10 @@ impl Run<'_> {
                 Fault::Kills(_) | Fault::PrimaryKills(_) => ("kills", None),
                 Fault::Partition => ("partition", Some(Duration::ZERO)),
             };
-            let contenders = self.skink_and_valkey(case, 3).map(|it| Contender { round_trip, ..it.with_sentinels() });
+            let [skink, valkey, _] = settings.skink_and_peers(&format!("-{case}"), 3);
+            let contenders = [skink, valkey].map(|it| Contender { round_trip, ..it.with_sentinels() });
             self.with_client(client, contenders, |contender| measure(start(settings, contender)?, fault));
         }
-    }
-
-    fn skink_and_valkey(&self, case: &str, replicas: usize) -> [Contender; 2] {
-        let contender = |name, system| self.settings.contender(&format!("{name}-{case}"), system, replicas);
-        [contender("skink", System::Skink), contender("valkey", System::Valkey).options(NO_REWRITES)]
     }
 
     fn with_client(

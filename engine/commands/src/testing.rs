@@ -27,6 +27,6 @@ pub fn plan(command: &crate::command::Command) -> crate::command::Plan {
 /// Returns whether `just golden` is running, and may rewrite the golden files of `version`. Those of a released version
 /// never change. Only a development build has another.
 pub fn regenerates_golden_files(version: crate::version::ClusterVersion) -> bool {
-    let is_open = version == crate::version::ClusterVersion::NEWEST && env!("CARGO_PKG_VERSION_PRE") == "dev";
+    let is_open = version == crate::version::ClusterVersion::NEWEST && env!("CARGO_PKG_VERSION").ends_with("-dev");
     is_open && std::env::var_os("SKINK_REGENERATE_GOLDEN").is_some_and(|value| value == "1")
 }

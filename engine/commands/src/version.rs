@@ -26,7 +26,7 @@ pub const NEXT_VERSION_KEY_PREFIX: &str = "next-version:";
 pub enum ClusterVersion {
     /// The version of release 0.6.0.
     V9 = 9,
-    /// The version of release 0.7.0. It may change until that release.
+    /// The version of release 0.7.0.
     V10 = 10,
     /// The version of the fictitious next release. It differs as a real one would: it has a new command (see
     /// [`NEXT_VERSION_KEY_PREFIX`]), and writes other records for an old one, because it never splits a string into

@@ -1,5 +1,5 @@
-//! What 0.6.0 stored opens with the same contents, before and after the upgrade is finalized.
-//! `tests/fixtures/make-0.6.0` describes the data.
+//! What each release stored opens with the same contents, before and after the upgrade is finalized.
+//! `tests/fixtures/make-release` describes the data.
 
 use redis::Value;
 use skink_engine::version::ClusterVersion;
@@ -10,15 +10,18 @@ use skink_tests::{Server, Watchdog};
 use std::fs;
 use tempfile::TempDir;
 
-/// A private copy of the fixtures.
-struct Fixtures(TempDir);
+/// The fixtures of each release, with its cluster version.
+const RELEASE_0_6_0: (&[u8], u64) = (include_bytes!("../../fixtures/0.6.0.tar.zst"), 9);
+const RELEASE_0_7_0: (&[u8], u64) = (include_bytes!("../../fixtures/0.7.0.tar.zst"), 10);
+
+/// A private copy of the fixtures of a release, and its cluster version.
+struct Fixtures(TempDir, u64);
 
 impl Fixtures {
-    fn unpack() -> Fixtures {
+    fn unpack((packed, version): (&[u8], u64)) -> Fixtures {
         let folder = tempfile::tempdir().unwrap();
-        let packed = zstd::Decoder::new(&include_bytes!("../../fixtures/0.6.0.tar.zst")[..]).unwrap();
-        tar::Archive::new(packed).unpack(folder.path()).unwrap();
-        Fixtures(folder)
+        tar::Archive::new(zstd::Decoder::new(packed).unwrap()).unpack(folder.path()).unwrap();
+        Fixtures(folder, version)
     }
 
     fn path(&self, name: &str) -> String {
@@ -39,12 +42,12 @@ impl Fixtures {
         Server::on(self.path(name).as_ref(), &[])
     }
 
-    /// Checks that a server gives the replies that 0.6.0 gave to the requests of this name.
+    /// Checks that a server gives the replies that the release gave to the requests of this name.
     fn assert_same_replies(&self, server: &Server, name: &str) {
         let requests = fs::read_to_string(self.path(&format!("{name}.requests"))).unwrap();
         let replies = fs::read(self.path(&format!("{name}.replies"))).unwrap();
         let (mut wire, mut parser, mut replies) = (server.wire(), redis::Parser::new(), &replies[..]);
-        // The key was alive when 0.6.0 stopped.
+        // The key was alive when that release stopped.
         assert_eq!(wire.insist_on("EXISTS expired:{b}"), ":0\\r\\n");
         for request in requests.lines() {
             wire.send(format!("{request}\r\n").as_bytes());
@@ -54,14 +57,14 @@ impl Fixtures {
         assert_eq!(parser.parse_value(&mut replies), Ok(Value::Okay), "only the reply to QUIT is left");
     }
 
-    /// Compares a server's data with that of this name: at version 9, after finalizing, and after a restart.
+    /// Compares a server's data with that of this name: at its own version, after finalizing, and after a restart.
     fn assert_upgrades(&self, mut server: Server, name: &str) {
         self.assert_same_replies(&server, name);
-        assert_eq!(server.info("cluster_version"), 9);
+        assert_eq!(server.info("cluster_version"), self.1);
         let ended = run(["upgrade", "--finalize", "--connect", server.address()]);
         assert_eq!(ended.code, Some(0), "{}", ended.text);
         self.assert_same_replies(&server, name);
-        // The restart replays commands of version 9 in a directory that has seen the finalization.
+        // The restart replays commands of the old version in a directory that has seen the finalization.
         server.kill9();
         server.restart();
         self.assert_same_replies(&server, name);
@@ -91,7 +94,17 @@ fn assert_same(found: &Value, expected: &Value, place: &str) {
 #[ignore = "slow: an open delivery returns after ten seconds"]
 fn directories_and_backups_of_0_6_0_keep_their_contents() {
     let _watchdog = Watchdog::minutes(5, "directories_and_backups_of_0_6_0_keep_their_contents");
-    let fixtures = &Fixtures::unpack();
+    assert_contents_are_kept(&Fixtures::unpack(RELEASE_0_6_0));
+}
+
+#[test]
+#[ignore = "slow: an open delivery returns after ten seconds"]
+fn directories_and_backups_of_0_7_0_keep_their_contents() {
+    let _watchdog = Watchdog::minutes(5, "directories_and_backups_of_0_7_0_keep_their_contents");
+    assert_contents_are_kept(&Fixtures::unpack(RELEASE_0_7_0));
+}
+
+fn assert_contents_are_kept(fixtures: &Fixtures) {
     let (map, address) = (fixtures.path("shards.toml"), Addresses::free().client(1));
     fs::write(&map, map_entry("low", std::slice::from_ref(&address))).unwrap();
     let servers = [
@@ -112,9 +125,14 @@ fn directories_and_backups_of_0_6_0_keep_their_contents() {
 }
 
 #[test]
-fn history_of_0_6_0_restores_to_a_point() {
-    let _watchdog = Watchdog::minutes(5, "history_of_0_6_0_restores_to_a_point");
-    let fixtures = Fixtures::unpack();
+fn history_of_each_release_restores_to_a_point() {
+    let _watchdog = Watchdog::minutes(5, "history_of_each_release_restores_to_a_point");
+    for release in [RELEASE_0_6_0, RELEASE_0_7_0] {
+        assert_history_restores(&Fixtures::unpack(release));
+    }
+}
+
+fn assert_history_restores(fixtures: &Fixtures) {
     let point = fs::read_to_string(fixtures.path("point")).unwrap();
     let until = ["--until", point.trim()];
     for source in ["archive", "backups"] {

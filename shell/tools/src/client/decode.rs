@@ -197,7 +197,16 @@ impl<'a, R: BufRead> Decoder<'a, R> {
     fn read_line(&mut self) -> Result<u8, DecodeError> {
         self.limits.values = self.limits.values.checked_sub(1).ok_or(DecodeError::TooLarge("too many values"))?;
         self.line.clear();
-        self.reader.by_ref().take(self.limits.line as u64).read_until(b'\n', &mut self.line)?;
+        // Most lines are a type byte and a digit, and have arrived.
+        if let [sigil, digit @ b'0'..=b'9', b'\r', b'\n', ..] = *self.arrived()?
+            && sigil != b'\n'
+            && self.limits.line >= 4
+        {
+            self.line.extend([sigil, digit, b'\r', b'\n']);
+            self.reader.consume(4);
+        } else {
+            self.reader.by_ref().take(self.limits.line as u64).read_until(b'\n', &mut self.line)?;
+        }
         self.count(self.line.len())?;
         match self.line.as_slice() {
             [sigil, .., b'\r', b'\n'] => Ok(*sigil),
@@ -249,7 +258,7 @@ fn number(line: &[u8]) -> Result<i64, DecodeError> {
 }
 
 fn length(line: &[u8]) -> Result<usize, DecodeError> {
-    parse(line, "an invalid length")
+    if let [digit @ b'0'..=b'9'] = line { Ok((digit - b'0').into()) } else { parse(line, "an invalid length") }
 }
 
 fn parse<T: std::str::FromStr>(line: &[u8], otherwise: &'static str) -> Result<T, DecodeError> {

@@ -32,6 +32,10 @@ pub(super) fn encode(elements: Vec<Element>) -> String {
         out.push(b']');
     }
     fn string(out: &mut Vec<u8>, bytes: Vec<u8>) {
+        // Most strings need neither an escape nor Base64.
+        if bytes.iter().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\')) {
+            return [b"\"", &bytes[..], b"\""].into_iter().for_each(|part| out.extend_from_slice(part));
+        }
         let written = match to_text(bytes) {
             (text, false) => serde_json::to_writer(out, &text),
             (text, true) => serde_json::to_writer(out, &json!({ "base64": text })),

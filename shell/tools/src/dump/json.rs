@@ -110,7 +110,7 @@ pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
     output.write_all(br#"{"key":"#)?;
     serde_json::to_writer(&mut *output, &row.key)?;
     if !row.value_type.is_empty() {
-        write!(output, r#","type":"{}""#, row.value_type)?;
+        write_parts(output, [r#","type":""#, &row.value_type, "\""])?;
     }
     output.write_all(br#","value":"#)?;
     match row.value_type.as_str() {
@@ -129,7 +129,11 @@ pub fn write(output: &mut impl Write, row: &Row) -> io::Result<()> {
         write!(output, r#","base64":"{}""#, row.base64)?;
     }
     if !row.database.is_empty() {
-        write!(output, r#","database":{}"#, row.database)?;
+        write_parts(output, [r#","database":"#, &row.database])?;
     }
-    writeln!(output, r#","checksum":"{}"}}"#, row.checksum)
+    write_parts(output, [r#","checksum":""#, &row.checksum, "\"}\n"])
+}
+
+fn write_parts<const N: usize>(output: &mut impl Write, parts: [&str; N]) -> io::Result<()> {
+    parts.into_iter().try_for_each(|part| output.write_all(part.as_bytes()))
 }

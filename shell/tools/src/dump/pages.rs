@@ -4,7 +4,7 @@
 //! its `consumer`s, then the `entry` and `pending` elements by id, and last `end`, which has the stream's counters.
 
 use super::rebuild::{StreamId, parse_id};
-use super::{Element, Parts, Value, owned, weight};
+use super::{CHUNK_WEIGHT, Element, Part, Parts, Value, owned, weight};
 use crate::client::{ClientError, Collection, ErrorCode, Pager, Reply, elements_of};
 use PageError::{Refused, Unexpected};
 use skink_commands::command::family::hash::MAX_FIELD_EXPIRY_MS;
@@ -64,10 +64,14 @@ pub fn read<E: From<PageError>>(
     write: &mut dyn FnMut(Value) -> Result<(), E>,
 ) -> Result<(), E> {
     let Collection { value_type, size, elements: first } = collection;
+    let mut all = first.filter(|first| first.len() as u64 == size);
+    if let Some(elements) = all.take_if(|all| all.iter().map(weight).sum::<usize>() <= CHUNK_WEIGHT) {
+        return write(Value::Part(Part { value_type, number: 1, is_last: true, elements }));
+    }
     let mut parts = Parts::new(value_type);
     let mut sink = |element: Element| parts.add(element).map_or(Ok(()), |part| write(Value::Part(part)));
     let count = (PAGE_WEIGHT / (bytes / size.max(1)).max(1) as usize).clamp(1, FIRST_COUNT);
-    match first.filter(|first| first.len() as u64 == size) {
+    match all {
         Some(all) => all.into_iter().try_for_each(sink)?,
         None if value_type == ValueType::Stream => read_stream(source, key, Some(count), &mut sink)?,
         None => read_elements(source, key, value_type, size, count, &mut sink)?,

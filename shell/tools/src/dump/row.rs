@@ -225,9 +225,8 @@ impl Checksum {
                 (bytes.into(), part.value_type.name())
             }
         };
-        for number in [record.key.len() as u64, value.len() as u64, record.expires_at_ms.unwrap_or(0)] {
-            self.0.update(&number.to_le_bytes());
-        }
+        let numbers = [record.key.len() as u64, value.len() as u64, record.expires_at_ms.unwrap_or(0)];
+        self.0.update(numbers.map(u64::to_le_bytes).as_flattened());
         self.0.update(&record.key);
         self.0.update(&value);
         self.0.update(record.database.map(|database| database.get()).as_slice());

@@ -24,7 +24,7 @@ impl Repository {
         // A second restore can have lower instances than the first.
         let is_later = is_ahead || new.shape == old.shape || names.iter().any(|name| name.starts_with(PREFIX));
         let is_set_aside = |id| names::is_repository(self.disk(), &self.earlier(id));
-        let reason = if is_set_aside(new.origin) || is_set_aside(new.shape.cluster) {
+        let reason = if is_set_aside(new.origin) || new.shape != old.shape && is_set_aside(new.shape.cluster) {
             "whose backups were set aside when the restored cluster continued here"
         } else if new.shape.seed == old.shape.seed && new.origin != old.origin && is_later {
             return Ok(());

@@ -9,6 +9,7 @@ use crate::directory::manifest::{Manifest, Shape};
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::files;
+use crate::version::ClusterVersion;
 use std::path::Path;
 
 /// What all backups of one cluster have in common, and no others.
@@ -36,7 +37,10 @@ impl Origins {
         };
         let changes = names::read_list(disk, root, ORIGINS)?.unwrap_or_default().lines().map(parse).collect();
         Option::map(changes, Origins).ok_or_else(|| {
-            Fault::Refused(format!("{} is corrupt; remove it, or use another folder", root.join(ORIGINS).display()))
+            Fault::Refused(format!(
+                "{} is corrupt; take further backups into a new folder",
+                root.join(ORIGINS).display()
+            ))
         })
     }
 
@@ -46,10 +50,11 @@ impl Origins {
     }
 
     /// Returns the owner of a backup. Release 0.6.0 has no origins, so its backups belong to the first origin with
-    /// their cluster id, and until there is one, to that id.
-    pub(super) fn owner(&self, name: &BackupName, &Manifest { shape, .. }: &Manifest) -> Owner {
+    /// their cluster id. Any other backup without an origin has that id instead, and so belongs to no running cluster.
+    pub(super) fn owner(&self, name: &BackupName, manifest: &Manifest) -> Owner {
+        let (shape, may_lack_origin) = (manifest.shape, manifest.settings.version == ClusterVersion::V9);
         let changes = || self.0.iter().filter(|it| it.cluster == shape.cluster);
-        let change = changes().rfind(|it| it.first <= name.number).or_else(|| changes().next());
+        let change = changes().rfind(|it| it.first <= name.number).or_else(|| changes().find(|_| may_lack_origin));
         Owner { shape, origin: change.map_or(shape.cluster, |it| it.origin) }
     }
 

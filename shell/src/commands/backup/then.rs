@@ -19,7 +19,8 @@ pub(super) fn run(command: &str, taken: &Taken) -> Result<(), BackupError> {
     }
     for (connector, _) in &taken.clusters {
         if let Err(error) = from_any(connector, |server| remote::confirm(remote::connect(server)?)) {
-            report::warn(&format!("the backup is done, but skink status will not show it: {error}"));
+            let cause = if let BackupError::Refused(text) = error { text } else { error.to_string() };
+            report::warn(&format!("the backup is done, but the server did not record it for skink status: {cause}"));
         }
     }
     Ok(())

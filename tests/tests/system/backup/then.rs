@@ -83,9 +83,11 @@ fn two_restores_of_one_backup_never_prune_each_other() {
     assert!(ids.len() == 2 && text(&earlier[0]).ends_with(ids[0]), "{ids:?}");
     refused(restored[0].address(), &to, &options, "whose backups were set aside");
 
-    // The backups of a release without origins belong to the cluster that comes next.
+    // Without the list, nothing says whose backups they are.
     fs::remove_file(to.join("SKINK-ORIGINS")).unwrap();
-    assert!(!backup(restored[1].address(), &to, &["--keep", "1"]).contains("earlier") && backups(&to).len() == 1);
+    let said = backup(restored[1].address(), &to, &["--keep", "1"]);
+    assert!(said.contains("are never pruned") && !said.contains("removed"), "{said}");
+    assert!(backup(restored[1].address(), &to, &["--keep", "1"]).contains("removed"));
     fs::write(to.join("SKINK-ORIGINS"), "1 2").unwrap();
-    refused(restored[1].address(), &to, &[], "SKINK-ORIGINS is corrupt; remove it");
+    refused(restored[1].address(), &to, &[], "SKINK-ORIGINS is corrupt");
 }

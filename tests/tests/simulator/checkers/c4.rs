@@ -140,6 +140,14 @@ impl Groups {
     /// Adds a command to the histories of its keys, unless it was refused.
     pub fn check_command(&mut self, shard: usize, applied: &Applied) -> Result<(), String> {
         let Applied { command, context, reply, .. } = applied;
+        // An eviction names a revision of its shard, which a move changes, so the model follows its result.
+        let command = &match &command.action {
+            Action::Keyspace(KeyspaceCommand::Evict { .. }) if *reply != Reply::Integer(1) => return Ok(()),
+            Action::Keyspace(KeyspaceCommand::Evict { key, .. }) => {
+                Command::new(command.database, KeyspaceCommand::Delete { keys: vec![key.clone()] })
+            }
+            _ => command.clone(),
+        };
         let is_sweep = match &command.action {
             _ if is_not_served(reply) => return Ok(()),
             Action::Migrate(_) | Action::Keyspace(KeyspaceCommand::Reap { .. }) => return Ok(()),

@@ -15,6 +15,7 @@ use crate::error::Fault;
 use crate::files::page::{self, PAGE_LEN};
 use crate::key::{Generation, KeyBuf, KeyHash, RECORD_HEAD_LEN, SegmentId, leading_bytes};
 use hashbrown::HashTable;
+use rustc_hash::FxHashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -258,11 +259,15 @@ impl ImageCheck {
     }
 
     fn compare<T>(&mut self, newest: &Newest<T>, totals: Totals) {
-        let mut entries = index_entries(newest).into_iter();
-        let digest_of = |pointer| entries.next().filter(|entry| entry.1 == pointer).map(|(digest, _)| digest);
+        // Checking the image's order is cheaper than sorting the keys. It also shows that none is there twice.
+        let (versions, mut last) = (FxHashMap::from_iter(newest.iter().map(|it| (it.pointer.to_bits(), it))), None);
+        let digest_of = |pointer: Pointer| {
+            let version = versions.get(&pointer.to_bits())?;
+            (last.replace(&version.key) < Some(&version.key)).then_some(version.digest)
+        };
         self.agrees = (totals, pointer_sum(newest)) == (self.covered.totals, self.covered.pointer_sum)
-            && self.image.is_consistent(digest_of) == Ok(true)
-            && entries.next().is_none();
+            && self.image.len() == newest.len()
+            && self.image.is_consistent(digest_of) == Ok(true);
     }
 
     /// Fails unless the pass has found the image to be the index of the records.

@@ -90,9 +90,8 @@ impl Replica {
         &self.shared.engine
     }
 
-    /// Returns a random id that all replicas of the cluster share. Unlike the cluster id, it differs between two
-    /// restores of one backup.
-    pub fn origin(&self) -> u64 {
+    /// Returns the cluster's origin. Unlike the cluster id, it differs between two restores of one backup.
+    pub fn origin(&self) -> skink_engine::backup::repository::Origin {
         self.shared.origin
     }
 

@@ -30,6 +30,7 @@ mod tests;
 pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
 pub use fetch::{Part, Source};
 pub use names::is_repository;
+pub use origins::Origin;
 pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};
 pub use shards::shard_names;
@@ -163,9 +164,11 @@ impl Repository {
         let (backups, mut damage) = (names::backups(disk, &self.root)?, Vec::new());
         let name = BackupName::after(backups.last(), self.environment.clock.now_ms());
         let mut origins = Origins::read(disk, &self.root)?;
-        let has_new_origin = origins.note(&name, manifest, source.origin());
-        let owner = origins.owner(&name, manifest);
-        let mut previous = self.newest_readable(&backups, &origins, &mut damage)?;
+        let newest = self.newest_readable(&backups, &mut damage)?;
+        let newest_backup = newest.as_ref().map(|(name, it)| (*name, &it.manifest));
+        let has_new_origin = origins.note((&name, manifest), source.origin(), newest_backup);
+        let owner = origins.owner(&name, manifest.shape);
+        let mut previous = newest.map(|(name, it)| (origins.owner(name, it.manifest.shape), it));
         let predecessor = previous.take_if(|(old, _)| *old != owner);
         if let Some((old, newest)) = &predecessor {
             self.check_successor(*old, owner, manifest.instance > newest.manifest.instance)?;
@@ -176,7 +179,7 @@ impl Repository {
         let manifest = Manifest { images: fetched.images, ..manifest.clone() };
         let (folder, bytes, left_out) = (name.path(&self.root), manifest.segment_bytes(), Vec::new());
         let mut added = Added { folder, bytes, fetched_bytes: fetched.bytes, damage, left_out, owner };
-        let is_own = |name: &&BackupName| predecessor.is_none() && origins.owner(name, &manifest) == owner;
+        let is_own = |name: &&BackupName| predecessor.is_none() && origins.owner(name, manifest.shape) == owner;
         let backups: Vec<PathBuf> = backups.iter().filter(is_own).map(|it| it.path(&self.root)).collect();
         HistoryFetch {
             environment: &self.environment,
@@ -207,15 +210,14 @@ impl Repository {
     }
 
     /// Returns the newest backup with an intact manifest, and adds the corruption of newer ones to `damage`.
-    fn newest_readable(
+    fn newest_readable<'b>(
         &self,
-        backups: &[BackupName],
-        origins: &Origins,
+        backups: &'b [BackupName],
         damage: &mut Vec<Fault>,
-    ) -> Result<Option<(Owner, Previous)>, Fault> {
+    ) -> Result<Option<(&'b BackupName, Previous)>, Fault> {
         for (name, folder) in backups.iter().rev().map(|name| (name, name.path(&self.root))) {
             match Manifest::read(self.disk(), &folder) {
-                Ok(manifest) => return Ok(Some((origins.owner(name, &manifest), Previous { folder, manifest }))),
+                Ok(manifest) => return Ok(Some((name, Previous { folder, manifest }))),
                 Err(fault @ Fault::Corrupt { .. }) => damage.push(fault),
                 Err(Fault::Incompatible { cause, .. }) => {
                     return Err(Fault::Incompatible { cause, advice: "take this release's backups into a new folder" });
@@ -250,7 +252,7 @@ impl Repository {
             let reason = match read {
                 Err(fault) => Some(format!("{}; remove it by hand", fault.without_advice())),
                 Ok(manifest)
-                    if let own = origins.owner(name, &manifest)
+                    if let own = origins.owner(name, manifest.shape)
                         && *owner.get_or_insert(own) != own =>
                 {
                     Some("it belongs to another cluster".into())

@@ -20,6 +20,7 @@ use crate::repair_log::RepairLog;
 use crate::transport::Waker;
 use crate::types::alarm::Alarms;
 use parking_lot::Mutex;
+use skink_engine::backup::repository::Origin;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub(super) struct Shared {
     pub(super) engine: Arc<Engine>,
     pub(super) options: ReplicaOptions,
     /// See [`Replica::origin`](super::Replica::origin).
-    pub(super) origin: u64,
+    pub(super) origin: Origin,
     pub(super) jobs: JobQueue,
     /// The replica thread has ended.
     pub(super) has_stopped: AtomicBool,
@@ -81,7 +82,7 @@ impl Shared {
     pub(super) fn new(
         engine: Arc<Engine>,
         options: ReplicaOptions,
-        origin: u64,
+        origin: Origin,
         node: &Node,
         waker: Waker,
         clock: Arc<AgreedClock>,

@@ -104,6 +104,21 @@ fn directories_and_backups_of_0_7_0_keep_their_contents() {
     assert_contents_are_kept(&Fixtures::unpack(RELEASE_0_7_0));
 }
 
+#[test]
+fn backups_without_origins_are_pruned_only_by_their_own_cluster() {
+    let _watchdog = Watchdog::minutes(5, "backups_without_origins_are_pruned_only_by_their_own_cluster");
+    let fixtures = Fixtures::unpack(RELEASE_0_6_0);
+    let [first, second] = ["first", "second"].map(|name| fixtures.restore("backups", name, &[]));
+    // Release 0.6.0 writes no list of origins.
+    let back_up = |server: &Server| {
+        let ended = run(["backup", "--from", server.address(), "--to", &fixtures.path("new"), "--keep", "1"]);
+        assert_eq!(ended.code, Some(0), "{}", ended.text);
+        fs::remove_file(fixtures.path("new/SKINK-ORIGINS")).unwrap();
+        (ended.text.contains("removed"), ended.text.contains("are never pruned"))
+    };
+    assert_eq!([&first, &first, &second].map(back_up), [(false, false), (true, false), (false, true)]);
+}
+
 fn assert_contents_are_kept(fixtures: &Fixtures) {
     let (map, address) = (fixtures.path("shards.toml"), Addresses::free().client(1));
     fs::write(&map, map_entry("low", std::slice::from_ref(&address))).unwrap();

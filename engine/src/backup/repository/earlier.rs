@@ -50,7 +50,7 @@ impl Repository {
         let origins = Origins::read(disk, &self.root)?;
         for name in names::backups(disk, &self.root)? {
             let folder = name.path(&self.root);
-            let Ok(owner) = Manifest::read(disk, &folder).map(|it| origins.owner(&name, &it)) else { continue };
+            let Ok(owner) = Manifest::read(disk, &folder).map(|it| origins.owner(&name, it.shape)) else { continue };
             if owner == newest.owner {
                 break;
             }

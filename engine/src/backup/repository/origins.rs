@@ -9,8 +9,35 @@ use crate::directory::manifest::{Manifest, Shape};
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::files;
+use crate::position::Instance;
 use crate::version::ClusterVersion;
+use std::fmt;
 use std::path::Path;
+
+/// What tells a running cluster from another restore of the same backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// A random id that all of its replicas share.
+    pub id: u64,
+    /// None of its backups has a lower instance. A restored cluster draws it at random.
+    pub start: Instance,
+}
+
+impl Origin {
+    /// Parses what [`Origin`] displays.
+    pub fn parse(text: &str) -> Option<Origin> {
+        let (id, start) = text.split_once(' ')?;
+        Some(Origin { id: u64::from_str_radix(id, 16).ok()?, start: Instance::new(start.parse().ok()?)? })
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x} {}", self.id, self.start.get())
+    }
+}
+
+type Backup<'b> = (&'b BackupName, &'b Manifest);
 
 /// What all backups of one cluster have in common, and no others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,23 +76,38 @@ impl Origins {
         files::write_atomically(disk, &root.join(ORIGINS), String::from_iter(self.0.iter().map(line)).as_bytes())
     }
 
-    /// Returns the owner of a backup. Release 0.6.0 has no origins, so its backups belong to the first origin with
-    /// their cluster id. Any other backup without an origin has that id instead, and so belongs to no running cluster.
-    pub(super) fn owner(&self, name: &BackupName, manifest: &Manifest) -> Owner {
-        let (shape, may_lack_origin) = (manifest.shape, manifest.settings.version == ClusterVersion::V9);
-        let changes = || self.0.iter().filter(|it| it.cluster == shape.cluster);
-        let change = changes().rfind(|it| it.first <= name.number).or_else(|| changes().find(|_| may_lack_origin));
+    /// Returns the owner of a backup. One without an origin has its cluster id instead.
+    pub(super) fn owner(&self, name: &BackupName, shape: Shape) -> Owner {
+        let change = self.0.iter().rfind(|it| it.cluster == shape.cluster && it.first <= name.number);
         Owner { shape, origin: change.map_or(shape.cluster, |it| it.origin) }
     }
 
-    /// Notes the origin of the next backup, if its server has one. Returns whether the file must be written.
-    pub(super) fn note(&mut self, next: &BackupName, manifest: &Manifest, origin: Option<u64>) -> bool {
+    /// Notes the origin of the `next` backup, which follows `newest`. Returns whether the file must be written.
+    ///
+    /// Release 0.6.0 neither has nor notes origins. Where one is missing, two backups with one cluster id belong to one
+    /// cluster if its instances have passed through both.
+    pub(super) fn note(&mut self, next: Backup<'_>, origin: Option<Origin>, newest: Option<Backup<'_>>) -> bool {
+        let ((name, manifest), cluster) = (next, next.1.shape.cluster);
         // These backups were never completed, or have been deleted.
-        let mut has_changed = self.0.extract_if(.., |it| it.first >= next.number).count() > 0;
-        if let Some(origin) = origin.filter(|origin| *origin != self.owner(next, manifest).origin) {
-            self.0.push(Change { first: next.number, cluster: manifest.shape.cluster, origin });
-            has_changed = true;
-        }
-        has_changed
+        let has_changed = self.0.extract_if(.., |it| it.first >= name.number).count() > 0;
+        let newest = newest.filter(|(_, newest)| newest.shape == manifest.shape);
+        let instances = origin.map_or(Instance::ZERO, |it| it.start)..=manifest.instance;
+        let id = match (origin, newest) {
+            (Some(origin), Some((name, newest)))
+                if self.owner(name, newest.shape).origin == cluster
+                    && newest.settings.version == ClusterVersion::V9
+                    && instances.contains(&newest.instance) =>
+            {
+                self.0.insert(0, Change { first: 0, cluster, origin: origin.id });
+                return true;
+            }
+            (Some(origin), _) => origin.id,
+            // Another restore of the same backup. Any id will do that no other has.
+            (None, Some((_, newest))) if !instances.contains(&newest.instance) => cluster.wrapping_add(name.number),
+            (None, _) => return has_changed,
+        };
+        let is_new = id != self.owner(name, manifest.shape).origin;
+        self.0.extend(is_new.then_some(Change { first: name.number, cluster, origin: id }));
+        has_changed || is_new
     }
 }

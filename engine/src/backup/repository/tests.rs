@@ -1,6 +1,6 @@
 //! Repositories on a simulated disk, filled from an engine on another one.
 
-use super::{Added, Repository, Source, select};
+use super::{Added, Origin, Repository, Source, select};
 use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery};
 use crate::directory::manifest::Manifest;
@@ -12,10 +12,11 @@ use crate::error::Fault;
 use crate::key::SegmentId;
 use crate::position::Instance;
 use crate::testing::watched::{Touch, watched};
+use crate::version::ClusterVersion;
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const MAX_FILE_LEN: usize = 8 << 20;
 
@@ -242,5 +243,69 @@ fn impossible_manifest_is_refused() {
         let repository = Repository::open(&environment, root()).unwrap();
         assert!(repository.add(&manifest, &mut &checkpoint, &|_, _| ()).is_err());
         assert!(select(&environment, root()).is_err());
+    }
+}
+
+/// A server with this origin, or one of release 0.6.0.
+struct Server<'c>(&'c PinnedCheckpoint, Option<Origin>);
+
+impl Source for Server<'_> {
+    type Error = Fault;
+
+    fn origin(&self) -> Option<Origin> {
+        self.1
+    }
+
+    fn hashes(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        Source::hashes(&mut self.0, segment, range)
+    }
+
+    fn list(&mut self) -> Result<Vec<u8>, Fault> {
+        Source::list(&mut self.0)
+    }
+
+    fn open(&mut self, index: usize) -> Result<Vec<u8>, Fault> {
+        Source::open(&mut self.0, index)
+    }
+
+    fn read(&mut self, segment: SegmentId, range: Range<u64>) -> Result<Vec<u8>, Fault> {
+        Source::read(&mut self.0, segment, range)
+    }
+}
+
+#[test]
+fn missing_origins_spare_another_restore_but_not_an_upgrade() {
+    let checkpoint = Replica::new(1).write(0..4, 1, 10);
+    let origin = |id, start| Some(Origin { id, start: Instance::new(start).unwrap() });
+    // The origin and the instance of each backup, and the instances of those that are left in the end.
+    let cases: [(&[(Option<Origin>, u64)], &[u64]); 7] = [
+        (&[(None, 10), (None, 20), (origin(7, 0), 30)], &[30]),
+        (&[(None, 10), (origin(7, 10), 20), (None, 20), (None, 40), (origin(7, 10), 50)], &[50]),
+        (&[(None, 10), (None, 20), (origin(7, 900), 910), (origin(7, 900), 920)], &[20, 920]),
+        (&[(None, 950), (origin(7, 900), 910)], &[910, 950]),
+        (&[(origin(7, 900), 910), (None, 10), (None, 20)], &[20, 910]),
+        (&[(None, 30), (None, 20), (None, 40), (None, 10)], &[10, 30, 40]),
+        (&[(None, 10), (origin(7, 0), 20), (origin(8, 0), 30)], &[20, 30]),
+    ];
+    for (backups, expected) in cases {
+        let environment = environment(1, MAX_FILE_LEN).0;
+        for (origin, instance) in backups {
+            let mut manifest =
+                Manifest { instance: Instance::new(*instance).unwrap(), ..checkpoint.manifest().clone() };
+            manifest.settings.version = ClusterVersion::V9;
+            let repository = Repository::open(&environment, root()).unwrap();
+            let added = repository.add(&manifest, &mut Server(&checkpoint, *origin), &|_, _| ()).unwrap();
+            repository.set_aside(&added).unwrap();
+            repository.prune(NonZeroUsize::MIN, &[], &[]).unwrap();
+        }
+        let disk = environment.disk.as_ref();
+        let earlier = disk.list(root()).unwrap().into_iter().filter(|name| name.starts_with("earlier."));
+        let in_folder = |folder: PathBuf| {
+            let names = super::names::backups(disk, &folder).unwrap().into_iter();
+            names.map(move |name| Manifest::read(disk, &name.path(&folder)).unwrap().instance.get())
+        };
+        let mut left = Vec::from_iter(earlier.map(|name| root().join(name)).chain([root().into()]).flat_map(in_folder));
+        left.sort_unstable();
+        assert_eq!(left, expected, "{backups:?}");
     }
 }

@@ -278,7 +278,7 @@ fn missing_origins_spare_another_restore_but_not_an_upgrade() {
     let checkpoint = Replica::new(1).write(0..4, 1, 10);
     let origin = |id, start| Some(Origin { id, start: Instance::new(start).unwrap() });
     // The origin and the instance of each backup, and the instances of those that are left in the end.
-    let cases: [(&[(Option<Origin>, u64)], &[u64]); 7] = [
+    let cases: [(&[_], &[u64]); 7] = [
         (&[(None, 10), (None, 20), (origin(7, 0), 30)], &[30]),
         (&[(None, 10), (origin(7, 10), 20), (None, 20), (None, 40), (origin(7, 10), 50)], &[50]),
         (&[(None, 10), (None, 20), (origin(7, 900), 910), (origin(7, 900), 920)], &[20, 920]),

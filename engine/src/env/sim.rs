@@ -443,9 +443,10 @@ impl Disk for SimDisk {
             if world.names.get(folder) != Some(&Node::Folder) {
                 return Err(io::Error::from(io::ErrorKind::NotFound));
             }
-            let below = world.names.range(folder.to_path_buf()..).map(|(path, _)| path);
-            let inside = below.take_while(|path| path.starts_with(folder)).filter(|path| path.parent() == Some(folder));
-            Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_string())).collect())
+            let (prefix, after) = (folder.join(""), world.names.range(folder.to_path_buf()..).skip(1));
+            let prefix = prefix.to_string_lossy();
+            let below = after.map_while(|(path, _)| path.to_str()?.strip_prefix(&*prefix));
+            Ok(below.filter(|name| !name.contains('/')).map(String::from).collect())
         })
     }
 

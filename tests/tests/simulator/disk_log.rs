@@ -46,6 +46,8 @@ pub struct DiskLog {
     /// The log has no entries up to here, because of a checkpoint or because the configuration starts here.
     pub base: Instance,
     pub entries: BTreeMap<Instance, Slot>,
+    /// The newest configuration that a stop sign in `entries` has ever named.
+    newest_successor: u32,
     /// The WAL position of each payload.
     payloads: BTreeMap<BatchId, LogPosition>,
     /// The WAL before this position has been deleted.
@@ -140,7 +142,9 @@ impl DiskLog {
     /// Sets or clears the stop sign that ends a configuration.
     fn end_with(&mut self, configuration: u32, base: Instance, stop_sign: Option<StopSign>) {
         let is_its_end = |slot: &Slot| matches!(slot, Slot::StopSign(it) if it.configuration == configuration + 1);
+        self.newest_successor = self.newest_successor.max(stop_sign.as_ref().map_or(0, |it| it.configuration));
         match stop_sign.map(Slot::StopSign) {
+            None if self.newest_successor <= configuration => {}
             Some(slot) if self.entries.values().any(|it| *it == slot) => {}
             end => {
                 self.entries.retain(|_, slot| !is_its_end(slot));

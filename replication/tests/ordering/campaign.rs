@@ -62,11 +62,13 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
 
 /// For the rules that few seeds expose, a seed that has done so. A search tries it first. If it no longer fails, the
 /// search only takes longer, and prints the seed to put here.
-const KNOWN_SEEDS: [(Rule, u64); 6] = [
+const KNOWN_SEEDS: [(Rule, u64); 8] = [
     (Rule::RaisePromise, 146),
-    (Rule::PassStale, 353),
+    (Rule::PassStale, 115),
     (Rule::CheckpointForGone, 19),
-    (Rule::ReleaseGap, 638),
+    (Rule::ReleaseGap, 508),
+    (Rule::CurrentBallot, 34),
+    (Rule::PinWhilePreparing, 1394),
     (Rule::DropStale, 62),
     (Rule::Barrier, 36),
 ];

@@ -198,7 +198,7 @@ fn disk_loss_during_partition_requires_void_promise() {
     let mut seeds = (campaign::FIRST_WITH_SPLITS..).filter(|seed| plan_of_seed(*seed, Rules::default()).has_splits);
     let is_caught = |seed: &u64| one_run(*seed, Rules::without(&[Rule::VoidPromise])).is_err();
     // The first of these is known to fail.
-    let mut candidates = [1130].into_iter().chain(seeds.clone().take(MAX_SEEDS as usize));
+    let mut candidates = [3191].into_iter().chain(seeds.clone().take(MAX_SEEDS as usize));
     let caught = candidates.find(is_caught).expect("without the rule, something goes wrong");
     println!("without VoidPromise: seed {caught}");
     for seed in seeds.by_ref().take(50).chain([caught]) {

@@ -9,7 +9,7 @@ use crate::rebuilds::Rebuilds;
 use crate::upgrade::Milestones;
 use crate::world::World;
 use skink_replication::node::Node;
-use skink_replication::paxos::Rules;
+use skink_replication::paxos::{Rule, Rules};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
@@ -164,15 +164,21 @@ pub fn survey(first: u64, count: u64, rules: Rules) -> BTreeMap<String, (u64, u6
     kinds
 }
 
-/// Returns the first seed up to `most` that detects the disabled rules or the injected bug, and the failure. If the bug
-/// targets a checker, only a failure of that checker counts.
+/// For the rules that few seeds expose, a seed that has done so. A search tries it first. If it no longer fails, the
+/// search only takes longer, and prints the seed to put here.
+const KNOWN_SEEDS: [(Rule, u64); 4] =
+    [(Rule::GapInPromise, 8), (Rule::KeepPayloads, 24), (Rule::ContinueInstances, 18), (Rule::PendingWriteIsLast, 12)];
+
+/// Returns a seed up to `most` that detects the disabled rules or the injected bug, and the failure. If the bug targets
+/// a checker, only a failure of that checker counts.
 ///
 /// # Panics
 /// The run also fails with all rules enabled and no bug injected, so it proves nothing.
 pub fn catch(rules: Rules, bug: Option<InjectedBug>, most: u64) -> Option<(u64, String)> {
     // Cache the passing control runs: most bugs are detected by the first seed.
     static SOUND: Mutex<Vec<Plan>> = Mutex::new(Vec::new());
-    let mut plans = (1..=most).map(|seed| Plan::of_seed(seed, rules, bug));
+    let known = KNOWN_SEEDS.iter().filter(|(rule, _)| rules == Rules::without(&[*rule])).map(|(_, seed)| *seed);
+    let mut plans = known.chain(1..=most).map(|seed| Plan::of_seed(seed, rules, bug));
     let checker = bug.and_then(InjectedBug::checker).unwrap_or_default();
     let (plan, what) =
         plans.find_map(|plan| Some((plan, run_plan(plan).err().filter(|it| it.starts_with(checker))?)))?;

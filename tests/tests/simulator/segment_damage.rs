@@ -238,8 +238,11 @@ impl World {
 #[test]
 #[ignore = "slow: simulates several seeds"]
 fn clusters_repair_damaged_segments_by_themselves() {
-    let (first, mut seen) = (number("SKINK_SIM_FIRST").unwrap_or(1), Seen::default());
-    let plans = (first..).map(|seed| Plan::of_seed(seed, Rules::default(), None));
+    /// This seed has caused damage during a repair, which few do.
+    const KNOWN_SEED: u64 = 16;
+    let (first, mut seen) = (number("SKINK_SIM_FIRST"), Seen::default());
+    let seeds = first.is_none().then_some(KNOWN_SEED).into_iter().chain(first.unwrap_or(1)..);
+    let plans = seeds.map(|seed| Plan::of_seed(seed, Rules::default(), None));
     let plans = plans.filter(|plan| plan.members > 1 && plan.spares == 0 && !plan.loses_syncs);
     let count = number("SKINK_SIM_COUNT");
     for (runs, plan) in (1..=count.unwrap_or(100)).zip(plans) {

@@ -34,8 +34,8 @@ const RULES: [(Rule, &str, u64); 8] = [
     (Rule::SettleDeliveries, "C4", 1),
     (Rule::ReleaseBeforeOwn, "C1", 1),
     (Rule::PurgeAfterOwn, "C4", 1),
-    (Rule::DiscardAfterEnd, "C3", 2),
-    (Rule::ContinueTime, "C4", 6),
+    (Rule::DiscardAfterEnd, "C3", 3),
+    (Rule::ContinueTime, "C4", 11),
     (Rule::ContinueRevisions, "C4", 2),
 ];
 

@@ -130,7 +130,9 @@ fn next_token(text: &str) -> (Option<TokenType>, usize) {
 pub fn unquoted(token: &str) -> String {
     match token.as_bytes() {
         [b'[', .., b']'] => token[1..token.len() - 1].into(),
-        [b'\'' | b'"' | b'`', _, ..] => token[1..token.len() - 1].replace(&token[..1].repeat(2), &token[..1]),
+        [first @ (b'\'' | b'"' | b'`'), .., last] if first == last => {
+            token[1..token.len() - 1].replace(&token[..1].repeat(2), &token[..1])
+        }
         _ => token.into(),
     }
 }
@@ -138,7 +140,7 @@ pub fn unquoted(token: &str) -> String {
 /// Returns the bytes of a token such as `'a'` or `X'61'`.
 pub fn string(token: &str) -> Option<Vec<u8>> {
     match token.as_bytes() {
-        [b'\'', ..] => Some(unquoted(token).into_bytes()),
+        [b'\'', .., b'\''] => Some(unquoted(token).into_bytes()),
         [b'x' | b'X', b'\'', .., b'\''] => {
             let digits = &token[2..token.len() - 1];
             (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok()).collect()
@@ -189,7 +191,7 @@ impl Edits {
 
 #[cfg(test)]
 mod tests {
-    use super::{Edits, Sql};
+    use super::{Edits, Sql, string, unquoted};
     use proptest::prelude::proptest;
 
     #[test]
@@ -202,6 +204,13 @@ mod tests {
             (sql.name(5).unwrap(), sql.name(7).unwrap(), sql.closer(13)),
             ("b\"c".into(), "d e".into(), Some(15))
         );
+    }
+
+    #[test]
+    fn unterminated_quotes_are_left_alone() {
+        for token in ["'é", "\"aé", "`é", "[é", "x'é", "'ab", "'"] {
+            assert_eq!((unquoted(token).as_str(), string(token), Sql::new(token).string(0)), (token, None, None));
+        }
     }
 
     #[test]

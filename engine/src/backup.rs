@@ -33,6 +33,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The instances by which a restore advances a cluster. At 10,000 batches a second it needs 4.6 days to use as many.
+pub const RESTORE_STEP: u64 = 4_000_000_000;
+
 /// Summary of a completed backup.
 #[derive(Debug)]
 pub struct BackupInfo {

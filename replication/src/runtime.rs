@@ -90,8 +90,9 @@ impl Replica {
         &self.shared.engine
     }
 
-    /// Returns the cluster's origin. Unlike the cluster id, it differs between two restores of one backup.
-    pub fn origin(&self) -> skink_engine::backup::repository::Origin {
+    /// Returns a random id that all replicas of the cluster share. Unlike the cluster id, it differs between two
+    /// restores of one backup.
+    pub fn origin(&self) -> u64 {
         self.shared.origin
     }
 

@@ -30,7 +30,6 @@ mod tests;
 pub use crate::checkpoint::{BLOCK_HASH_LEN, BLOCK_LEN, MAX_HASHED};
 pub use fetch::{Part, Source};
 pub use names::is_repository;
-pub use origins::Origin;
 pub use readers::{Selected, select, select_all};
 pub(crate) use readers::{mark_in_use, unmark_in_use};
 pub use shards::shard_names;
@@ -70,7 +69,7 @@ pub struct Added {
 impl Added {
     /// Returns an id of its cluster, which every restore changes.
     pub fn origin(&self) -> u64 {
-        self.owner.origin
+        self.owner.id()
     }
 }
 
@@ -164,12 +163,11 @@ impl Repository {
         let (backups, mut damage) = (names::backups(disk, &self.root)?, Vec::new());
         let name = BackupName::after(backups.last(), self.environment.clock.now_ms());
         let mut origins = Origins::read(disk, &self.root)?;
-        let newest = self.newest_readable(&backups, &mut damage)?;
-        let newest_backup = newest.as_ref().map(|(name, it)| (*name, &it.manifest));
-        let has_new_origin = origins.note((&name, manifest), source.origin(), newest_backup);
-        let owner = origins.owner(&name, manifest.shape);
-        let mut previous = newest.map(|(name, it)| (origins.owner(name, it.manifest.shape), it));
-        let predecessor = previous.take_if(|(old, _)| *old != owner);
+        let ids = source.origin().map(|origin| (manifest.shape.cluster, origin));
+        let has_origins = origins.note(&backups, &name, ids);
+        let owner = origins.owner(&name, manifest);
+        let mut previous = self.newest_readable(&backups, &origins, &mut damage)?;
+        let predecessor = previous.take_if(|(old, _)| old.differs_from(owner));
         if let Some((old, newest)) = &predecessor {
             self.check_successor(*old, owner, manifest.instance > newest.manifest.instance)?;
         }
@@ -179,7 +177,7 @@ impl Repository {
         let manifest = Manifest { images: fetched.images, ..manifest.clone() };
         let (folder, bytes, left_out) = (name.path(&self.root), manifest.segment_bytes(), Vec::new());
         let mut added = Added { folder, bytes, fetched_bytes: fetched.bytes, damage, left_out, owner };
-        let is_own = |name: &&BackupName| predecessor.is_none() && origins.owner(name, manifest.shape) == owner;
+        let is_own = |name: &&BackupName| predecessor.is_none() && owner.owns(origins.owner(name, &manifest));
         let backups: Vec<PathBuf> = backups.iter().filter(is_own).map(|it| it.path(&self.root)).collect();
         HistoryFetch {
             environment: &self.environment,
@@ -193,7 +191,7 @@ impl Repository {
         // The data files' directory entries must be durable before the manifest's.
         disk.sync_folder(&partial).map_err(Fault::sync(&partial))?;
         files::write_atomically(disk, &Manifest::path(&partial), &encode_manifest(disk, &partial, &manifest)?)?;
-        if has_new_origin {
+        if has_origins {
             origins.write(disk, &self.root)?;
         }
         Ok(added)
@@ -210,14 +208,15 @@ impl Repository {
     }
 
     /// Returns the newest backup with an intact manifest, and adds the corruption of newer ones to `damage`.
-    fn newest_readable<'b>(
+    fn newest_readable(
         &self,
-        backups: &'b [BackupName],
+        backups: &[BackupName],
+        origins: &Origins,
         damage: &mut Vec<Fault>,
-    ) -> Result<Option<(&'b BackupName, Previous)>, Fault> {
+    ) -> Result<Option<(Owner, Previous)>, Fault> {
         for (name, folder) in backups.iter().rev().map(|name| (name, name.path(&self.root))) {
             match Manifest::read(self.disk(), &folder) {
-                Ok(manifest) => return Ok(Some((name, Previous { folder, manifest }))),
+                Ok(manifest) => return Ok(Some((origins.owner(name, &manifest), Previous { folder, manifest }))),
                 Err(fault @ Fault::Corrupt { .. }) => damage.push(fault),
                 Err(Fault::Incompatible { cause, .. }) => {
                     return Err(Fault::Incompatible { cause, advice: "take this release's backups into a new folder" });
@@ -246,16 +245,24 @@ impl Repository {
         let origins = Origins::read(disk, root)?;
         // The instance of the backup that was visited last.
         let mut newer = Instance::ZERO;
-        for (name, folder) in names::backups(disk, root)?.iter().rev().map(|name| (name, name.path(root))) {
+        for (newer_backups, name) in names::backups(disk, root)?.iter().rev().enumerate() {
+            let folder = name.path(root);
             let (read, later) = (Manifest::read(disk, &folder), newer);
             newer = read.as_ref().map_or(newer, |manifest| manifest.instance);
             let reason = match read {
                 Err(fault) => Some(format!("{}; remove it by hand", fault.without_advice())),
                 Ok(manifest)
-                    if let own = origins.owner(name, manifest.shape)
-                        && *owner.get_or_insert(own) != own =>
+                    if let own = origins.owner(name, &manifest)
+                        && let newest = *owner.get_or_insert(own)
+                        && !newest.owns(own) =>
                 {
-                    Some("it belongs to another cluster".into())
+                    if newest.differs_from(own) {
+                        Some("it belongs to another cluster".into())
+                    } else if newer_backups >= keep.get() {
+                        Some("release 0.6.0 cannot say whether it is of another restore; remove it by hand".into())
+                    } else {
+                        continue;
+                    }
                 }
                 Ok(manifest) if kept < keep.get() => {
                     history.add(disk, &folder, &manifest);

@@ -13,8 +13,8 @@ use skink_engine::error::Fault;
 use skink_engine::position::{Instance, Revision};
 use std::num::NonZeroU32;
 
-/// The instances in a full step. At 10,000 batches a second the old cluster needs 4.6 days to use as many.
-pub(crate) const FULL_STEP: u64 = 4_000_000_000;
+/// The instances in a full step.
+pub(crate) const FULL_STEP: u64 = skink_engine::backup::RESTORE_STEP;
 /// The instances in the shortest step. Revisions that do not repeat matter more than exact ones.
 const MIN_STEP: u64 = FULL_STEP / 1000;
 /// Revisions from here on are not exact in a double, which is what JavaScript and Lua clients hold them in.

@@ -1,23 +1,21 @@
 //! Inspects a data directory that has not joined a cluster yet. One that holds a restored backup can seed a new
 //! cluster, which first adds a random [offset](crate::cluster::revisions) to its instances.
 
-use super::joining::{ClusterIdentity, is_of_a_cluster};
+use super::joining::is_of_a_cluster;
 use crate::cluster::bootstrap::{Label, Restored, Wish};
 use crate::cluster::revisions;
 use crate::log_reader::inspect::{DependencyLogReport, newest_checkpoint};
 use crate::types::encoding::extend;
-use skink_engine::backup::repository::Origin;
 use skink_engine::directory::catalog::Catalog;
 use skink_engine::directory::{Directory, Stage};
-use skink_engine::engine::Engine;
 use skink_engine::env::Environment;
 use skink_engine::error::Fault;
 use skink_engine::key::{Key, KeyHash, Space};
 use skink_engine::position::Instance;
 use std::path::Path;
 
-/// The catalog entry of a standalone server that has drawn its offset: the instance after which it began.
-const START: &str = "revision-offset";
+/// The catalog entry of a standalone server that has drawn its offset.
+const HAS_OFFSET: &str = "revision-offset";
 
 /// Returns whether a directory is as a restore left it: it has joined no cluster, and nothing was written to it.
 ///
@@ -90,36 +88,18 @@ pub(super) fn apply_offset(environment: &Environment, root: &Path, label: Option
         let (directory, _) = Directory::take(environment, root)?;
         let catalog = Catalog::open(environment, &directory.catalog())?;
         // Another server may have written before the lock was taken.
-        if catalog.get(START).is_none() && is_unused(&directory) {
+        if catalog.get(HAS_OFFSET).is_none() && is_unused(&directory) {
             let start = newest_checkpoint(environment, &directory)?.instance.get() + draw_offset(environment, root)?;
-            let start = Instance::new(start).unwrap_or(Instance::MAX);
-            directory.renumber_checkpoint(environment, start)?;
-            catalog.put(START, &extend(Vec::new(), &start))?;
+            directory.renumber_checkpoint(environment, Instance::new(start).unwrap_or(Instance::MAX))?;
+            catalog.put(HAS_OFFSET, &[])?;
         }
         return Ok(());
     };
-    match start_of(label) {
-        Some(start) if label.is_founder() && !label.is_made && is_complete() => {
-            Directory::take(environment, root)?.0.renumber_checkpoint(environment, start)
+    // A founder that has slept through a change of membership cannot tell where the cluster began. It fetches the state.
+    match label.joined.as_ref().filter(|first| first.id() == 1) {
+        Some(first) if label.is_founder() && !label.is_made && is_complete() => {
+            Directory::take(environment, root)?.0.renumber_checkpoint(environment, first.start())
         }
         _ => Ok(()),
     }
-}
-
-/// Returns the instance after which a restored cluster began. A replica that has joined after a change of membership,
-/// or has slept through it, cannot tell. It fetches the state.
-fn start_of(label: &Label) -> Option<Instance> {
-    label.joined.as_ref().filter(|first| first.id() == 1).map(|first| first.start())
-}
-
-/// Returns the origin of a cluster, or without `identity` that of a standalone server.
-///
-/// # Errors
-/// The catalog cannot be read.
-pub(super) fn origin(engine: &Engine, identity: Option<&ClusterIdentity>) -> Result<Origin, Fault> {
-    let (id, start) = match identity {
-        Some(identity) => (identity.founding.origin(), start_of(&identity.label)),
-        None => (engine.format().directory, engine.catalog()?.get(START).and_then(|it| postcard::from_bytes(&it).ok())),
-    };
-    Ok(Origin { id, start: start.unwrap_or(Instance::ZERO) })
 }

@@ -20,7 +20,6 @@ use crate::repair_log::RepairLog;
 use crate::transport::Waker;
 use crate::types::alarm::Alarms;
 use parking_lot::Mutex;
-use skink_engine::backup::repository::Origin;
 use skink_engine::engine::Engine;
 use skink_engine::error::Fault;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub(super) struct Shared {
     pub(super) engine: Arc<Engine>,
     pub(super) options: ReplicaOptions,
     /// See [`Replica::origin`](super::Replica::origin).
-    pub(super) origin: Origin,
+    pub(super) origin: u64,
     pub(super) jobs: JobQueue,
     /// The replica thread has ended.
     pub(super) has_stopped: AtomicBool,
@@ -82,7 +81,7 @@ impl Shared {
     pub(super) fn new(
         engine: Arc<Engine>,
         options: ReplicaOptions,
-        origin: Origin,
+        origin: u64,
         node: &Node,
         waker: Waker,
         clock: Arc<AgreedClock>,

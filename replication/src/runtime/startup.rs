@@ -147,7 +147,7 @@ impl Replica {
         if let Some(parallel_executor) = Workers::start(&pool_options, Arc::new(OnEngine::new(&engine)))? {
             node.set_parallel_executor(parallel_executor);
         }
-        let origin = super::restored::origin(&engine, cluster_identity.as_ref())?;
+        let origin = cluster_identity.as_ref().map_or(engine.format().directory, |it| it.founding.origin());
         let shared = Arc::new(Shared::new(engine, options, origin, &node, waker, clock));
         let start_ms = started.elapsed().as_millis() as u64;
         tracing::info!(%checkpoint, frames, open_ms, start_ms, "opened the data directory");

@@ -233,7 +233,8 @@ fn finish(
         bytes(added.bytes)
     );
     for folder in repository.set_aside(added)? {
-        text += &format!("the backups from before the restore are in {}, and are never pruned\n", folder.display());
+        let shown = folder.display();
+        text += &format!("the backups that may be from before a restore are in {shown}, and are never pruned\n");
     }
     let prune = |keep| {
         let deletions = recent_deletions(connector).map_err(Fault::refused)?;

@@ -203,11 +203,6 @@ fn clusters_from_one_backup_agree_on_different_revisions() {
             data
         });
         let revision = write(&mut cluster.wire(1));
-        for replica in REPLICAS {
-            let origin = cluster.wire(replica).say("BACKUP ORIGIN");
-            let start: u64 = origin.rsplit_once(' ').unwrap().1.trim_end_matches("\\r\\n").parse().unwrap();
-            assert!((start..start + 50).contains(&(revision >> 16)), "{origin} {revision}");
-        }
         cluster.assert_states_equal();
         cluster.finish();
         revision

@@ -105,8 +105,8 @@ fn directories_and_backups_of_0_7_0_keep_their_contents() {
 }
 
 #[test]
-fn backups_without_origins_are_pruned_only_by_their_own_cluster() {
-    let _watchdog = Watchdog::minutes(5, "backups_without_origins_are_pruned_only_by_their_own_cluster");
+fn restored_clusters_prune_no_backup_without_an_origin() {
+    let _watchdog = Watchdog::minutes(5, "restored_clusters_prune_no_backup_without_an_origin");
     let fixtures = Fixtures::unpack(RELEASE_0_6_0);
     let [first, second] = ["first", "second"].map(|name| fixtures.restore("backups", name, &[]));
     // Release 0.6.0 writes no list of origins.
@@ -116,7 +116,7 @@ fn backups_without_origins_are_pruned_only_by_their_own_cluster() {
         fs::remove_file(fixtures.path("new/SKINK-ORIGINS")).unwrap();
         (ended.text.contains("removed"), ended.text.contains("are never pruned"))
     };
-    assert_eq!([&first, &first, &second].map(back_up), [(false, false), (true, false), (false, true)]);
+    assert_eq!([&first, &first, &second].map(back_up), [(false, false), (false, true), (false, true)]);
 }
 
 fn assert_contents_are_kept(fixtures: &Fixtures) {

@@ -24,9 +24,9 @@ impl Repository {
         // A second restore can have lower instances than the first.
         let is_later = is_ahead || new.shape == old.shape || names.iter().any(|name| name.starts_with(PREFIX));
         let is_set_aside = |id| names::is_repository(self.disk(), &self.earlier(id));
-        let reason = if is_set_aside(new.origin) || new.shape != old.shape && is_set_aside(new.shape.cluster) {
+        let reason = if is_set_aside(new.id()) || new.is_original && is_set_aside(new.shape.cluster) {
             "whose backups were set aside when the restored cluster continued here"
-        } else if new.shape.seed == old.shape.seed && new.origin != old.origin && is_later {
+        } else if new.shape.seed == old.shape.seed && new.id() != old.id() && is_later {
             return Ok(());
         } else {
             "which was not restored from them"
@@ -35,13 +35,13 @@ impl Repository {
             "{} holds backups of cluster {:016x}, but the server belongs to cluster {:016x}, {reason}; use another \
              folder for each cluster",
             self.root.display(),
-            old.origin,
-            new.origin
+            old.id(),
+            new.id()
         )))
     }
 
-    /// Sets aside the backups of the predecessors of the cluster of `newest`, and returns their new repositories. A
-    /// backup that is being read moves in a later call.
+    /// Sets aside the backups that are, or may be, of the predecessors of the cluster of `newest`, and returns their new
+    /// repositories. A backup that is being read moves in a later call.
     ///
     /// # Errors
     /// Fails on an IO error.
@@ -50,14 +50,16 @@ impl Repository {
         let origins = Origins::read(disk, &self.root)?;
         for name in names::backups(disk, &self.root)? {
             let folder = name.path(&self.root);
-            let Ok(owner) = Manifest::read(disk, &folder).map(|it| origins.owner(&name, it.shape)) else { continue };
-            if owner == newest.owner {
-                break;
+            let Ok(owner) = Manifest::read(disk, &folder).map(|it| origins.owner(&name, &it)) else { continue };
+            // Without an origin of its own, the cluster would move its own backups too.
+            let may_be_own = newest.owner.origin.is_none() && !newest.owner.differs_from(owner);
+            if may_be_own || newest.owner.owns(owner) {
+                continue;
             }
             if owner.shape.seed == newest.owner.shape.seed
                 && let Ok(_no_readers) = readers::exclude(disk, &folder)?
             {
-                let target = Repository::open(&self.environment, &self.earlier(owner.origin))?;
+                let target = Repository::open(&self.environment, &self.earlier(owner.id()))?;
                 disk.rename(&folder, &name.path(&target.root)).map_err(Fault::io("renaming", &folder))?;
                 [&target.root, &self.root].iter().try_for_each(|it| disk.sync_folder(it).map_err(Fault::sync(it)))?;
                 targets.push(target.root);

@@ -48,8 +48,8 @@ pub trait Source {
     /// An error of the source or of the repository.
     type Error: From<Fault>;
 
-    /// Returns the origin of its cluster, if it has one.
-    fn origin(&self) -> Option<super::Origin> {
+    /// Returns an id of its cluster that differs even between two restores of one backup, if it has one.
+    fn origin(&self) -> Option<u64> {
         None
     }
 

@@ -1,69 +1,56 @@
 //! The *origin* of each backup: a random id of the cluster that it was taken from.
 //!
 //! Replicas are restored separately, so all restores of one backup have the same cluster id. Only their origins differ.
-//! The file `SKINK-ORIGINS` has a line for each change of origin: the number of the first backup, the cluster id and the
-//! origin.
+//! The file `SKINK-ORIGINS` has a line for each backup: its number, the cluster id and the origin. Release 0.6.0 neither
+//! has nor notes origins, so a line can be missing.
 
 use super::names::{self, BackupName, ORIGINS};
+use crate::backup::RESTORE_STEP;
 use crate::directory::manifest::{Manifest, Shape};
 use crate::env::Disk;
 use crate::error::Fault;
 use crate::files;
-use crate::position::Instance;
-use crate::version::ClusterVersion;
-use std::fmt;
+use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What tells a running cluster from another restore of the same backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
-    /// A random id that all of its replicas share.
-    pub id: u64,
-    /// None of its backups has a lower instance. A restored cluster draws it at random.
-    pub start: Instance,
-}
-
-impl Origin {
-    /// Parses what [`Origin`] displays.
-    pub fn parse(text: &str) -> Option<Origin> {
-        let (id, start) = text.split_once(' ')?;
-        Some(Origin { id: u64::from_str_radix(id, 16).ok()?, start: Instance::new(start.parse().ok()?)? })
-    }
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x} {}", self.id, self.start.get())
-    }
-}
-
-type Backup<'b> = (&'b BackupName, &'b Manifest);
-
-/// What all backups of one cluster have in common, and no others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What is known about the cluster that a backup was taken from.
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Owner {
     pub(super) shape: Shape,
-    pub(super) origin: u64,
+    pub(super) origin: Option<u64>,
+    /// Whether the backup's instance is too low for a restored cluster. No other cluster has its id then.
+    pub(super) is_original: bool,
 }
 
-struct Change {
-    first: u64,
-    cluster: u64,
-    origin: u64,
+impl Owner {
+    /// Returns the id by which users know the cluster.
+    pub(super) fn id(self) -> u64 {
+        self.origin.unwrap_or(self.shape.cluster)
+    }
+
+    /// Returns whether these are provably two clusters.
+    pub(super) fn differs_from(self, other: Owner) -> bool {
+        self.shape != other.shape || self.origin.zip(other.origin).is_some_and(|(own, other)| own != other)
+    }
+
+    /// Returns whether an `older` backup is provably of this cluster.
+    pub(super) fn owns(self, older: Owner) -> bool {
+        !self.differs_from(older) && (older.is_original || self.origin.and(older.origin).is_some())
+    }
 }
 
-/// The origins in one repository.
-pub(super) struct Origins(Vec<Change>);
+/// The cluster id and the origin of the backups in one repository, by their numbers.
+pub(super) struct Origins(BTreeMap<u64, (u64, u64)>);
 
 impl Origins {
     pub(super) fn read(disk: &dyn Disk, root: &Path) -> Result<Origins, Fault> {
         let parse = |line: &str| {
-            let [first, cluster, origin] = Vec::from_iter(line.split_whitespace()).try_into().ok()?;
+            let [number, cluster, origin] = Vec::from_iter(line.split_whitespace()).try_into().ok()?;
             let id = |text| u64::from_str_radix(text, 16).ok();
-            Some(Change { first: first.parse().ok()?, cluster: id(cluster)?, origin: id(origin)? })
+            Some((number.parse::<u64>().ok()?, (id(cluster)?, id(origin)?)))
         };
-        let changes = names::read_list(disk, root, ORIGINS)?.unwrap_or_default().lines().map(parse).collect();
-        Option::map(changes, Origins).ok_or_else(|| {
+        let lines = names::read_list(disk, root, ORIGINS)?.unwrap_or_default().lines().map(parse).collect();
+        Option::map(lines, Origins).ok_or_else(|| {
             Fault::Refused(format!(
                 "{} is corrupt; take further backups into a new folder",
                 root.join(ORIGINS).display()
@@ -72,42 +59,22 @@ impl Origins {
     }
 
     pub(super) fn write(&self, disk: &dyn Disk, root: &Path) -> Result<(), Fault> {
-        let line = |it: &Change| format!("{} {:016x} {:016x}\n", it.first, it.cluster, it.origin);
-        files::write_atomically(disk, &root.join(ORIGINS), String::from_iter(self.0.iter().map(line)).as_bytes())
+        let lines = self.0.iter().map(|(number, (cluster, origin))| format!("{number} {cluster:016x} {origin:016x}\n"));
+        files::write_atomically(disk, &root.join(ORIGINS), String::from_iter(lines).as_bytes())
     }
 
-    /// Returns the owner of a backup. One without an origin has its cluster id instead.
-    pub(super) fn owner(&self, name: &BackupName, shape: Shape) -> Owner {
-        let change = self.0.iter().rfind(|it| it.cluster == shape.cluster && it.first <= name.number);
-        Owner { shape, origin: change.map_or(shape.cluster, |it| it.origin) }
+    pub(super) fn owner(&self, name: &BackupName, manifest: &Manifest) -> Owner {
+        let line = self.0.get(&name.number).filter(|(cluster, _)| *cluster == manifest.shape.cluster);
+        let is_original = manifest.instance.get() < RESTORE_STEP;
+        Owner { shape: manifest.shape, origin: line.map(|(_, origin)| *origin), is_original }
     }
 
-    /// Notes the origin of the `next` backup, which follows `newest`. Returns whether the file must be written.
-    ///
-    /// Release 0.6.0 neither has nor notes origins. Where one is missing, two backups with one cluster id belong to one
-    /// cluster if its instances have passed through both.
-    pub(super) fn note(&mut self, next: Backup<'_>, origin: Option<Origin>, newest: Option<Backup<'_>>) -> bool {
-        let ((name, manifest), cluster) = (next, next.1.shape.cluster);
-        // These backups were never completed, or have been deleted.
-        let has_changed = self.0.extract_if(.., |it| it.first >= name.number).count() > 0;
-        let newest = newest.filter(|(_, newest)| newest.shape == manifest.shape);
-        let instances = origin.map_or(Instance::ZERO, |it| it.start)..=manifest.instance;
-        let id = match (origin, newest) {
-            (Some(origin), Some((name, newest)))
-                if self.owner(name, newest.shape).origin == cluster
-                    && newest.settings.version == ClusterVersion::V9
-                    && instances.contains(&newest.instance) =>
-            {
-                self.0.insert(0, Change { first: 0, cluster, origin: origin.id });
-                return true;
-            }
-            (Some(origin), _) => origin.id,
-            // Another restore of the same backup. Any id will do that no other has.
-            (None, Some((_, newest))) if !instances.contains(&newest.instance) => cluster.wrapping_add(name.number),
-            (None, _) => return has_changed,
-        };
-        let is_new = id != self.owner(name, manifest.shape).origin;
-        self.0.extend(is_new.then_some(Change { first: name.number, cluster, origin: id }));
-        has_changed || is_new
+    /// Notes the origin of the `next` backup, if its server has one, and forgets all others but the `existing` ones.
+    /// Returns whether the file must be written.
+    pub(super) fn note(&mut self, existing: &[BackupName], next: &BackupName, ids: Option<(u64, u64)>) -> bool {
+        let had_lines = !self.0.is_empty();
+        let kept = existing.iter().filter_map(|name| self.0.remove_entry(&name.number));
+        self.0 = kept.chain(ids.map(|ids| (next.number, ids))).collect();
+        had_lines || ids.is_some()
     }
 }

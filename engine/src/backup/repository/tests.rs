@@ -1,6 +1,7 @@
 //! Repositories on a simulated disk, filled from an engine on another one.
 
-use super::{Added, Origin, Repository, Source, select};
+use super::{Added, Repository, Source, select};
+use crate::backup::RESTORE_STEP;
 use crate::backup::verify::verify;
 use crate::command::{Command, Context, DatabaseCommand, KeyspaceCommand, Range as KeyRange, RangeQuery};
 use crate::directory::manifest::Manifest;
@@ -12,7 +13,6 @@ use crate::error::Fault;
 use crate::key::SegmentId;
 use crate::position::Instance;
 use crate::testing::watched::{Touch, watched};
-use crate::version::ClusterVersion;
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -247,12 +247,12 @@ fn impossible_manifest_is_refused() {
 }
 
 /// A server with this origin, or one of release 0.6.0.
-struct Server<'c>(&'c PinnedCheckpoint, Option<Origin>);
+struct Server<'c>(&'c PinnedCheckpoint, Option<u64>);
 
 impl Source for Server<'_> {
     type Error = Fault;
 
-    fn origin(&self) -> Option<Origin> {
+    fn origin(&self) -> Option<u64> {
         self.1
     }
 
@@ -276,23 +276,22 @@ impl Source for Server<'_> {
 #[test]
 fn missing_origins_spare_another_restore_but_not_an_upgrade() {
     let checkpoint = Replica::new(1).write(0..4, 1, 10);
-    let origin = |id, start| Some(Origin { id, start: Instance::new(start).unwrap() });
+    const R: u64 = RESTORE_STEP;
     // The origin and the instance of each backup, and the instances of those that are left in the end.
-    let cases: [(&[_], &[u64]); 7] = [
-        (&[(None, 10), (None, 20), (origin(7, 0), 30)], &[30]),
-        (&[(None, 10), (origin(7, 10), 20), (None, 20), (None, 40), (origin(7, 10), 50)], &[50]),
-        (&[(None, 10), (None, 20), (origin(7, 900), 910), (origin(7, 900), 920)], &[20, 920]),
-        (&[(None, 950), (origin(7, 900), 910)], &[910, 950]),
-        (&[(origin(7, 900), 910), (None, 10), (None, 20)], &[20, 910]),
-        (&[(None, 30), (None, 20), (None, 40), (None, 10)], &[10, 30, 40]),
-        (&[(None, 10), (origin(7, 0), 20), (origin(8, 0), 30)], &[20, 30]),
+    let cases: [(&[_], &[u64]); 8] = [
+        (&[(None, 10), (None, 20), (Some(7), 30)], &[30]),
+        (&[(None, 10), (Some(7), 20), (None, 30), (None, 40), (Some(7), 50)], &[50]),
+        (&[(None, 10), (Some(7), R + 20)], &[R + 20]),
+        (&[(None, R + 10), (None, R + 20), (None, R + 900)], &[R + 10, R + 20, R + 900]),
+        (&[(None, R + 10), (None, R + 20), (Some(7), R + 30), (Some(7), R + 40)], &[R + 10, R + 20, R + 40]),
+        (&[(Some(7), R + 10), (None, R + 900)], &[R + 10, R + 900]),
+        (&[(Some(7), R + 10), (None, R + 20), (Some(7), R + 30)], &[R + 20, R + 30]),
+        (&[(Some(7), R + 20), (None, R + 30), (Some(8), R + 10)], &[R + 10, R + 20, R + 30]),
     ];
     for (backups, expected) in cases {
         let environment = environment(1, MAX_FILE_LEN).0;
         for (origin, instance) in backups {
-            let mut manifest =
-                Manifest { instance: Instance::new(*instance).unwrap(), ..checkpoint.manifest().clone() };
-            manifest.settings.version = ClusterVersion::V9;
+            let manifest = Manifest { instance: Instance::new(*instance).unwrap(), ..checkpoint.manifest().clone() };
             let repository = Repository::open(&environment, root()).unwrap();
             let added = repository.add(&manifest, &mut Server(&checkpoint, *origin), &|_, _| ()).unwrap();
             repository.set_aside(&added).unwrap();

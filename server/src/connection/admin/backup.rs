@@ -41,7 +41,7 @@ pub(crate) fn execute(
     let needs_no_pin = matches!(request, BackupRequest::Origin | BackupRequest::Done);
     let held = if needs_no_pin { Err(Absent::Closed) } else { lease.take() };
     match (request, held) {
-        (BackupRequest::Origin, _) => pipeline.frame(&Frame::bulk(server.replica.origin().to_string())),
+        (BackupRequest::Origin, _) => pipeline.frame(&Frame::bulk(format!("{:016x}", server.replica.origin()))),
         (BackupRequest::Done, _) => {
             transfer::confirm(server, &client_name(client));
             pipeline.ok();

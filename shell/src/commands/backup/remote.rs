@@ -1,7 +1,7 @@
 //! The client's side of the `BACKUP` command.
 
 use super::BackupError;
-use skink_engine::backup::repository::{BLOCK_LEN, Origin, Part, Source};
+use skink_engine::backup::repository::{BLOCK_LEN, Part, Source};
 use skink_engine::directory::manifest::Manifest;
 use skink_engine::key::SegmentId;
 use skink_tools::client::{Access, Client, Reply, Timeouts};
@@ -25,7 +25,7 @@ pub(super) fn confirm(mut client: Client) -> Result<(), BackupError> {
 /// A checkpoint that a server keeps pinned for this connection.
 pub(super) struct Remote {
     client: Client,
-    origin: Option<Origin>,
+    origin: Option<u64>,
     /// The replies that were fetched ahead.
     expected: HashMap<Request, Reply>,
 }
@@ -39,7 +39,7 @@ impl Remote {
         client.set_timeouts(Timeouts::default()).map_err(BackupError::Connect)?;
         // Release 0.6.0 has no origins.
         let origin = bytes_of(client.request(&[b"BACKUP", b"ORIGIN"]).map_err(BackupError::Interrupted)?).ok();
-        let origin = origin.and_then(|text| Origin::parse(str::from_utf8(&text).ok()?));
+        let origin = origin.and_then(|id| u64::from_str_radix(str::from_utf8(&id).ok()?, 16).ok());
         let manifest = bytes_of(client.request(&[b"BACKUP", b"BEGIN"]).map_err(BackupError::Interrupted)?)?;
         let manifest = Manifest::decode(&manifest).map_err(|error| BackupError::Unexpected(error.to_string()))?;
         Ok((Remote { client, origin, expected: HashMap::new() }, manifest))
@@ -82,7 +82,7 @@ fn read_requests((segment, range): &Part) -> impl Iterator<Item = Request> {
 impl Source for Remote {
     type Error = BackupError;
 
-    fn origin(&self) -> Option<Origin> {
+    fn origin(&self) -> Option<u64> {
         self.origin
     }
 

@@ -140,17 +140,11 @@ impl Groups {
     /// Adds a command to the histories of its keys, unless it was refused.
     pub fn check_command(&mut self, shard: usize, applied: &Applied) -> Result<(), String> {
         let Applied { command, context, reply, .. } = applied;
-        // An eviction names a revision of its shard, which a move changes, so the model follows its result.
-        let command = &match &command.action {
-            Action::Keyspace(KeyspaceCommand::Evict { .. }) if *reply != Reply::Integer(1) => return Ok(()),
-            Action::Keyspace(KeyspaceCommand::Evict { key, .. }) => {
-                Command::new(command.database, KeyspaceCommand::Delete { keys: vec![key.clone()] })
-            }
-            _ => command.clone(),
-        };
+        let command = &following_evictions(command, reply);
         let is_sweep = match &command.action {
             _ if is_not_served(reply) => return Ok(()),
             Action::Migrate(_) | Action::Keyspace(KeyspaceCommand::Reap { .. }) => return Ok(()),
+            Action::Keyspace(KeyspaceCommand::Evict { .. }) => return Ok(()),
             // The model gets no confirmations, which name no list.
             Action::Delivery(DeliveryCommand::Return { .. }) if *reply != RETURNED => return Ok(()),
             Action::Keyspace(KeyspaceCommand::Sweep { .. }) => true,
@@ -204,6 +198,24 @@ impl Groups {
         }
         linearizability::check_all(history, shards[0].plan.is_usual()).map_err(|what| format!("C4: {what}"))
     }
+}
+
+/// An eviction names a revision of its shard, which a move changes, so the model follows its result. One that has
+/// succeeded becomes a deletion, and any other names a revision that no key has.
+fn following_evictions(command: &Command, reply: &Reply) -> Command {
+    let mut command = command.clone();
+    match (&mut command.action, reply) {
+        (Action::Keyspace(KeyspaceCommand::Evict { key, .. }), Reply::Integer(1)) => {
+            let keys = vec![key.clone()];
+            command.action = Action::Keyspace(KeyspaceCommand::Delete { keys });
+        }
+        (Action::Keyspace(KeyspaceCommand::Evict { revision, .. }), _) => *revision = Revision::ZERO,
+        (Action::Transaction(transaction), Reply::Transaction(replies)) => {
+            transaction.commands.iter_mut().zip(replies).for_each(|(it, reply)| *it = following_evictions(it, reply));
+        }
+        _ => {}
+    }
+    command
 }
 
 fn has_delivery(state: &MapState, group: Group) -> bool {

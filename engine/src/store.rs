@@ -16,6 +16,7 @@ mod generations;
 mod handoff;
 mod in_place;
 mod layout;
+mod loaded_pages;
 mod locking;
 mod long_nodes;
 mod merge;

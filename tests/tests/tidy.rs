@@ -22,7 +22,7 @@ const CRATES: [Crate; 7] = [
     Crate {
         folder: "engine",
         below: &["commands"],
-        max_lines: 20_700,
+        max_lines: 20_800,
         nested: &[
             "backup/archive",
             "backup/verify",

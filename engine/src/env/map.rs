@@ -21,11 +21,14 @@
 //! [recording the file](super::read_errors).
 //!
 //! Because they need `unsafe`, the file also has the ranges to prefetch (`Needed`), copy-on-write maps of index images
-//! (`PrivateBytes`), the memory of simulated files (`SharedMemory`), and the system call for writeback (`write_back`).
+//! (`PrivateBytes`), the memory of simulated files (`SharedMemory`), and the system calls for writeback (`write_back`)
+//! and for the count of disk reads (`take_loaded_bytes`).
 #![allow(unsafe_code, reason = "mapped memory; each block says why it is sound")]
 
+mod cached;
 mod growth;
 
+pub use cached::CachedPages;
 pub(crate) use growth::{Growth, MAX_POPULATE_STEP};
 
 use super::limits::Reservation;
@@ -34,6 +37,7 @@ use super::{BLOCK, DiskFile, Limits};
 use crate::env::memory::{CACHE_LINE, prefetch};
 use memmap2::{Advice, MmapMut, MmapRaw};
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -198,25 +202,29 @@ impl Reader {
         let mut states = vec![1; len.div_ceil(rustix::param::page_size())];
         // SAFETY: the call writes one byte for each page of the range. If it fails, all pages count as cached.
         unsafe { libc::mincore(self.shared.base().cast(), len, states.as_mut_ptr()) };
-        CachedPages(states)
+        CachedPages::of(states.into_iter().map(|state| state & 1 == 1))
     }
 
-    /// Removes from memory the pages that were not there `before`, so that the next ones displace nothing else.
-    pub fn evict_all_but(&self, before: &CachedPages) {
-        let mut start = self.shared.base();
-        for run in before.0.chunk_by(|a, b| a & 1 == b & 1) {
-            let len = run.len() * rustix::param::page_size();
-            if run[0] & 1 == 0 {
-                // SAFETY: a hint: it changes no memory, and fails for an address that is not mapped.
-                let _ = unsafe { rustix::mm::madvise(start.cast(), len, rustix::mm::Advice::LinuxPageOut) };
-            }
-            start = start.wrapping_add(len);
-        }
+    /// Removes these pages from memory, so that the next ones displace nothing else.
+    pub fn evict(&self, pages: std::ops::Range<usize>) {
+        let page_len = rustix::param::page_size();
+        let (start, len) = (self.shared.base().wrapping_add(pages.start * page_len), pages.len() * page_len);
+        // SAFETY: a hint: it changes no memory, and fails for an address that is not mapped.
+        let _ = unsafe { rustix::mm::madvise(start.cast(), len, rustix::mm::Advice::LinuxPageOut) };
     }
 }
 
-/// Which pages of a file were in memory at some time.
-pub struct CachedPages(Vec<u8>);
+/// Returns the bytes that this thread has had read from a disk since the previous call.
+pub(crate) fn take_loaded_bytes() -> u64 {
+    thread_local!(static COUNTED: Cell<u64> = const { Cell::new(0) });
+    // SAFETY: zeros are a valid `rusage`, and the call writes only to it.
+    let blocks = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &mut usage);
+        usage.ru_inblock as u64
+    };
+    blocks.saturating_sub(COUNTED.replace(blocks)) * 512
+}
 
 /// Installs a handler for SIGBUS that [records](super::read_errors::record) the address, and then ends the process.
 pub(super) fn handle_bus_errors() {

@@ -89,18 +89,18 @@ impl SegmentFile {
     }
 
     /// Returns whether its pages are read one by one, because the data exceeds the page cache.
-    pub(super) fn may_be_cold(&self) -> bool {
+    pub(crate) fn may_be_cold(&self) -> bool {
         self.reader.may_be_cold()
     }
 
-    /// Notes which pages are in memory, unless the data fits in the page cache.
-    pub(crate) fn cached_pages(&self) -> Option<CachedPages> {
-        self.may_be_cold().then(|| self.reader.cached_pages())
+    /// Notes which pages are in memory.
+    pub(crate) fn cached_pages(&self) -> CachedPages {
+        self.reader.cached_pages()
     }
 
-    /// Removes from memory the pages that were not there `before`.
-    pub(crate) fn evict_all_but(&self, before: &CachedPages) {
-        self.reader.evict_all_but(before);
+    /// Removes these pages from memory.
+    pub(crate) fn evict(&self, pages: Range<usize>) {
+        self.reader.evict(pages);
     }
 
     /// Iterates over the keys of these records, with prefetching.

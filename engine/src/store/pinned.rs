@@ -2,13 +2,14 @@
 //! each key's chain of *versions* (its records, newest first) back to the newest one within the cut's length.
 
 use super::Store;
+use super::loaded_pages::LoadedPages;
 use super::merge::{Merge, Segments};
 use super::view;
 use crate::command::Ownership;
 use crate::command::{Command, EvaluationSettings, Order, Plan, Range, Reply};
 use crate::command::{Context, RangeView, ReadTime, Stored, View, Walk};
 use crate::command::{evaluate, read_large, read_local, read_scanned};
-use crate::env::map::CachedPages;
+use crate::env::map::take_loaded_bytes;
 use crate::error::Fault;
 use crate::key::{Key, KeyBuf, SegmentId, Space};
 use crate::position::Instance;
@@ -20,6 +21,8 @@ use std::sync::{Arc, OnceLock};
 
 /// The most merges that a cut keeps between pages. Each has at most 2 KiB for each segment.
 const MAX_STOPPED: usize = 4;
+/// A walk in key order [spares the page cache](PinnedCut::spare_cache) after this many keys.
+const KEYS_PER_STEP: u64 = 64;
 /// The most keys whose pinned versions a cut remembers, and the most bytes in each.
 const MAX_REMEMBERED: usize = 4096;
 const MAX_REMEMBERED_LEN: usize = 4096;
@@ -55,12 +58,12 @@ pub struct PinnedCut {
     remembered: Mutex<HashMap<KeyBuf, Pointer>>,
     /// The latest merges that have stopped early. The next page of a range continues its merge.
     stopped: Mutex<VecDeque<(Space, Merge)>>,
-    /// What was in memory of each file in which an unsorted walk has stopped. The walk leaves nothing else there.
-    cached_before: Mutex<HashMap<usize, CachedPages>>,
+    loaded: Mutex<LoadedPages>,
 }
 
 impl Drop for PinnedCut {
     fn drop(&mut self) {
+        self.loaded.get_mut().finish(|segment| self.files[segment].get()?.as_ref());
         self.files.clear();
         self.store.generations().unpin(&self.segments, self.pinning == Pinning::Recovery);
     }
@@ -83,13 +86,24 @@ impl PinnedCut {
             files,
             remembered: Mutex::default(),
             stopped: Mutex::default(),
-            cached_before: Mutex::default(),
+            loaded: Mutex::default(),
         }
     }
 
     /// Turns a missing node into corruption, unless a hand-off explains it.
     fn classify(&self, fault: Fault) -> Fault {
         if self.is_partial { fault } else { self.store.as_corruption(fault) }
+    }
+
+    /// Keeps what this thread has read from the disk from displacing the pages of other clients. A long read calls it
+    /// after each step.
+    pub fn spare_cache(&self) {
+        if self.store.may_exceed_memory()
+            && let bytes @ 1.. = take_loaded_bytes()
+        {
+            let file_of = |segment: usize| self.files[segment].get()?.as_ref();
+            self.loaded.lock().add(bytes, (self.files.len(), self.store.cache_share), file_of);
+        }
     }
 
     /// Returns the last instance included.
@@ -265,13 +279,16 @@ impl InSpace<'_> {
                 _ => range.clone(),
             };
             let Some((file, _)) = self.file(segment)? else { continue };
-            let cached = cut.cached_before.lock().remove(&segment).or_else(|| file.cached_pages());
+            cut.loaded.lock().note(segment, &file);
             let _read_around = cut.with(segment, |installed| installed.prepare_range(space, &rest))?;
             if Merge::new(segment..segment + 1, rest, Order::Ascending).run(self, reading, visit)? == Walk::Stop {
-                cut.cached_before.lock().extend(cached.map(|pages| (segment, pages)));
                 break;
             }
-            cached.iter().for_each(|pages| file.evict_all_but(pages));
+            cut.loaded.lock().leave(segment, &file);
+        }
+        // Its disk reads must not cause a check, which could evict the file that it is in.
+        if cut.store.may_exceed_memory() {
+            take_loaded_bytes();
         }
         Ok(())
     }
@@ -358,7 +375,15 @@ impl RangeView for PinnedCut {
             None => Merge::new(0..self.segments.len(), range.clone(), order),
         };
         drop(stopped);
-        if merge.run(&InSpace(self, space), Reading::Records, visit)? == Walk::Stop {
+        let mut visited = 0_u64;
+        let mut visit = |key: &[u8], stored: Stored<'_>| {
+            visited += 1;
+            if visited.is_multiple_of(KEYS_PER_STEP) {
+                self.spare_cache();
+            }
+            visit(key, stored)
+        };
+        if merge.run(&InSpace(self, space), Reading::Records, &mut visit)? == Walk::Stop {
             let mut stopped = self.stopped.lock();
             stopped.truncate(MAX_STOPPED - 1);
             stopped.push_front((space, merge));

@@ -40,6 +40,20 @@ fn major_faults(server: &LimitedServer) -> u64 {
     stat.split(' ').nth(11).unwrap().parse().unwrap()
 }
 
+/// Reads all keys in order, and returns their number.
+fn export(connection: &mut redis::Connection) -> usize {
+    redis::cmd("EXPORT").arg("BEGIN").exec(connection).unwrap();
+    let (mut last, mut count) = (None::<String>, 0);
+    loop {
+        let rows: Vec<(String, Vec<u8>, u64, Option<u64>)> =
+            redis::cmd("EXPORT").arg("NEXT").arg(0).arg(&last).query(connection).unwrap();
+        let Some((key, ..)) = rows.last() else { break };
+        (last, count) = (Some(key.clone()), count + rows.len());
+    }
+    redis::cmd("EXPORT").arg("END").exec(connection).unwrap();
+    count
+}
+
 #[test]
 #[ignore = "needs root to limit the server's memory with a cgroup"]
 fn state_of_four_times_the_memory_is_served() {
@@ -71,10 +85,21 @@ fn state_of_four_times_the_memory_is_served() {
     let mut wire = server.wire();
     scattered().for_each(|number| assert_value(&mut wire, number, "+"));
 
-    // Scans and compaction read whole files, many pages at a time.
-    let before = major_faults(&server);
+    // An export leaves in memory most of what other clients have read.
     let mut connection =
         redis::Client::open(format!("redis://{}", server.address())).unwrap().get_connection().unwrap();
+    let mut read_working_set = || {
+        let before = bytes_read_for_clients(&server);
+        (0..KEYS / 32).for_each(|number| assert!(wire.call(&[b"GET", &key(number)]).len() > VALUE_LEN));
+        bytes_read_for_clients(&server) - before
+    };
+    read_working_set();
+    assert_eq!(export(&mut connection), KEYS);
+    let read_again = read_working_set();
+    assert!(read_again < (KEYS / 32 * VALUE_LEN / 2) as u64, "{read_again} bytes were read again");
+
+    // Scans and compaction read whole files, many pages at a time.
+    let before = major_faults(&server);
     let (mut cursor, mut found) = (0_u64, 0);
     while found == 0 || cursor != 0 {
         let (next, keys): (u64, Vec<String>) =

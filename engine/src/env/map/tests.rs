@@ -1,6 +1,6 @@
 //! Mappings of real files.
 
-use super::{Appender, CachedPages};
+use super::{Appender, take_loaded_bytes};
 use crate::env::{Disk, Open, RealDisk};
 use std::path::Path;
 
@@ -44,22 +44,21 @@ fn published_bytes_are_not_overwritten() {
 }
 
 #[test]
-fn scan_leaves_in_memory_what_was_there() {
+fn evicted_pages_leave_memory_and_count_when_they_return() {
     let folder = tempfile::tempdir().unwrap();
     let (mut appender, bytes) = (appender(folder.path(), 1 << 30), vec![7; 16 << 20]);
     append(&mut appender, &bytes);
     appender.file().sync_data().unwrap();
-    let reader = appender.reader();
-    let count = |pages: &[u8]| pages.iter().filter(|state| *state & 1 == 1).count();
-    let mut before = reader.cached_pages();
-    let half = before.0.len() / 2;
-    before.0[half..].fill(0);
-    reader.evict_all_but(&before);
-    let CachedPages(after) = reader.cached_pages();
+    let (reader, half) = (appender.reader(), bytes.len() / rustix::param::page_size() / 2);
+    reader.evict(half..2 * half);
+    let after = reader.cached_pages();
+    let [kept, left] = [0..half, half..2 * half].map(|pages| pages.filter(|page| after.has(*page)).count());
+    take_loaded_bytes();
+    assert!(reader.get(0, bytes.len()) == Some(&bytes[..]));
     // A file system in memory has nowhere to put its pages, and another one can keep a few.
     let is_tmpfs = rustix::fs::statfs(folder.path()).unwrap().f_type == libc::TMPFS_MAGIC;
-    assert!(count(&after[..half]) > half / 2 && (is_tmpfs || count(&after[half..]) < half / 2));
-    assert!(reader.get(0, bytes.len()) == Some(&bytes[..]));
+    assert!(kept > half / 2 && (is_tmpfs || left < half / 2));
+    assert!(is_tmpfs || take_loaded_bytes() >= 4 << 20);
 }
 
 #[test]

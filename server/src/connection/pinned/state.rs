@@ -13,6 +13,7 @@ pub(crate) enum State {
 impl State {
     /// Lends the cut for one read, or for one slice of a scan. A point may be removed in between.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&PinnedCut) -> Result<T, Fault>) -> Result<T, Fault> {
+        let read = |cut: &PinnedCut| read(cut).inspect(|_| cut.spare_cache());
         match self {
             State::Present(cut) => read(cut),
             State::Past(point) => point.read(read),

@@ -11,8 +11,10 @@ use std::collections::HashMap;
 
 /// In a *round*, a read loads one part in this many of the page cache. Each round but the first checks all files.
 const ROUND_PARTS: u64 = 32;
-/// A check leaves room for this many rounds, because the files do not gain pages evenly.
-const SPARE_ROUNDS: u64 = 2;
+/// A check leaves room for two rounds, because the files do not gain pages evenly.
+const SPARE_PARTS: usize = ROUND_PARTS as usize / 2;
+/// One in this many of the noted pages may disappear before the cache counts as full.
+const HARMLESS_LOSS_PARTS: usize = 64;
 
 #[derive(Default)]
 pub(super) struct LoadedPages {
@@ -20,8 +22,15 @@ pub(super) struct LoadedPages {
     before: HashMap<usize, CachedPages>,
     /// The bytes that have been loaded.
     bytes: u64,
-    /// The pages that each file may keep, from when the cache is full. It is empty until then.
-    limits: HashMap<usize, usize>,
+    /// It is empty until the cache is full.
+    limits: HashMap<usize, Limit>,
+}
+
+/// What one file may keep in a full cache.
+struct Limit {
+    pages: usize,
+    /// The page at which the next eviction starts. It goes round the file, so that pages stay about equally long.
+    next: usize,
 }
 
 impl LoadedPages {
@@ -35,7 +44,7 @@ impl LoadedPages {
     /// Evicts what has been loaded of a file that will not be read again.
     pub(super) fn leave(&mut self, segment: usize, file: &SegmentFile) {
         if let Some(before) = self.before.remove(&segment) {
-            before.gained_in(&file.cached_pages(), usize::MAX).into_iter().for_each(|pages| file.evict(pages));
+            before.gained_in(&file.cached_pages(), 0, usize::MAX).into_iter().for_each(|pages| file.evict(pages));
         }
     }
 
@@ -56,19 +65,28 @@ impl LoadedPages {
     ) {
         let turn_len = (cache_share / ROUND_PARTS).max(1);
         let turns = (self.bytes / turn_len).max(segments as u64)..(self.bytes + bytes) / turn_len;
-        let spare_pages = (SPARE_ROUNDS * turn_len) as usize / rustix::param::page_size();
+        let share_pages = cache_share as usize / rustix::param::page_size();
         self.bytes += bytes;
         for segment in turns.take(segments).map(|turn| turn as usize % segments) {
-            file_of(segment).into_iter().for_each(|file| self.check(segment, file, spare_pages));
+            file_of(segment).into_iter().for_each(|file| self.check(segment, file, share_pages));
         }
     }
 
-    fn check(&mut self, segment: usize, file: &SegmentFile, spare_pages: usize) {
+    fn check(&mut self, segment: usize, file: &SegmentFile, share_pages: usize) {
         let Some(before) = self.before.get(&segment) else { return self.note(segment, file) };
         let now = file.cached_pages();
-        if !self.limits.is_empty() || before.is_displaced_in(&now) {
-            let limit = *self.limits.entry(segment).or_insert(now.count().saturating_sub(spare_pages));
-            before.gained_in(&now, now.count().saturating_sub(limit)).into_iter().for_each(|pages| file.evict(pages));
+        let (count, lost) = (now.count(), before.lost_in(&now));
+        if self.limits.is_empty() && lost * HARMLESS_LOSS_PARTS <= before.count() {
+            return;
+        }
+        let pages = count.saturating_sub(share_pages / SPARE_PARTS);
+        let limit = self.limits.entry(segment).or_insert(Limit { pages, next: 0 });
+        // Lost pages keep their room, or each would let the read displace another. But they may have been those of
+        // another scan, which has evicted them itself, so a file always keeps most of its share.
+        let excess = (count + lost).saturating_sub(limit.pages).min(count.saturating_sub(share_pages / 4 * 3));
+        for pages in before.gained_in(&now, limit.next, excess) {
+            limit.next = pages.end;
+            file.evict(pages);
         }
     }
 }

@@ -279,12 +279,12 @@ impl InSpace<'_> {
                 _ => range.clone(),
             };
             let Some((file, _)) = self.file(segment)? else { continue };
-            cut.loaded.lock().note(segment, &file);
+            cut.loaded.lock().note(segment, file);
             let _read_around = cut.with(segment, |installed| installed.prepare_range(space, &rest))?;
             if Merge::new(segment..segment + 1, rest, Order::Ascending).run(self, reading, visit)? == Walk::Stop {
                 break;
             }
-            cut.loaded.lock().leave(segment, &file);
+            cut.loaded.lock().leave(segment, file);
         }
         // Its disk reads must not cause a check, which could evict the file that it is in.
         if cut.store.may_exceed_memory() {

@@ -2,9 +2,6 @@
 
 use std::ops::Range;
 
-/// A few pages disappear even from a cache that has room, such as those that another scan had loaded.
-const HARMLESS_LOSS_PARTS: usize = 64;
-
 /// Which pages of a file were in memory at some time.
 pub struct CachedPages {
     /// One bit for each page.
@@ -28,20 +25,18 @@ impl CachedPages {
         self.bits.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Returns whether more than a few of these pages are missing from a later record.
-    pub fn is_displaced_in(&self, later: &CachedPages) -> bool {
-        let lost = self.bits.iter().zip(&later.bits).map(|(before, now)| (before & !now).count_ones() as usize);
-        lost.sum::<usize>() * HARMLESS_LOSS_PARTS > self.count()
+    /// Returns how many of these pages are missing from a later record.
+    pub fn lost_in(&self, later: &CachedPages) -> usize {
+        self.bits.iter().zip(&later.bits).map(|(before, now)| (before & !now).count_ones() as usize).sum()
     }
 
-    /// Returns ranges that have the first `limit` pages which a later record has gained, and none of these pages. What
-    /// has been appended since is left out.
-    pub fn gained_in(&self, later: &CachedPages, limit: usize) -> Vec<Range<usize>> {
+    /// Returns ranges that have up to `limit` pages which a later record has gained, and none of these pages. They
+    /// start at the page `first`, and wrap around. What has been appended since is left out.
+    pub fn gained_in(&self, later: &CachedPages, first: usize, limit: usize) -> Vec<Range<usize>> {
         let (mut ranges, mut left, mut can_extend) = (Vec::<Range<usize>>::new(), limit, false);
-        for page in 0..self.len {
-            if self.has(page) {
-                can_extend = false;
-            } else if later.has(page) && left > 0 {
+        for page in (first..self.len).chain(0..first.min(self.len)) {
+            can_extend &= page > 0 && !self.has(page);
+            if left > 0 && later.has(page) && !self.has(page) {
                 match ranges.last_mut().filter(|_| can_extend) {
                     Some(last) => last.end = page + 1,
                     None => ranges.push(page..page + 1),
@@ -64,16 +59,17 @@ mod tests {
     #[test]
     fn gained_pages_exclude_earlier_and_appended_ones() {
         let (before, later) = (pages("..xx.....x..x.."), pages(".x.xx.x.xx..x.xxxx"));
-        assert_eq!(before.gained_in(&later, usize::MAX), [1..2, 4..9, 14..15]);
-        assert_eq!(before.gained_in(&later, 3), [1..2, 4..7]);
-        assert!(before.gained_in(&later, 0).is_empty() && before.gained_in(&before, usize::MAX).is_empty());
+        assert_eq!(before.gained_in(&later, 0, usize::MAX), [1..2, 4..9, 14..15]);
+        assert_eq!(before.gained_in(&later, 0, 3), [1..2, 4..7]);
+        assert_eq!(before.gained_in(&later, 7, 4), [8..9, 14..15, 1..2, 4..5]);
+        assert_eq!(before.gained_in(&later, 15, 2), [1..2, 4..5]);
+        assert!(before.gained_in(&later, 0, 0).is_empty() && before.gained_in(&before, 0, usize::MAX).is_empty());
     }
 
     #[test]
-    fn small_loss_is_no_displacement() {
-        let with_loss = |lost: usize| pages(&(".".repeat(lost) + &"x".repeat(300 - lost)));
+    fn gains_do_not_make_up_for_losses() {
         let before = pages(&("x".repeat(200) + &".".repeat(100)));
-        assert_eq!([0, 3, 4, 200].map(|lost| before.is_displaced_in(&with_loss(lost))), [false, false, true, true]);
-        assert!(!pages("....").is_displaced_in(&pages("x...")));
+        let later = pages(&(".".repeat(70) + &"x".repeat(300)));
+        assert_eq!([before.count(), later.count(), before.lost_in(&later)], [200, 300, 70]);
     }
 }

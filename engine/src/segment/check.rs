@@ -19,8 +19,10 @@ use rustc_hash::FxHashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Read size in bytes; longer records are read whole.
-const READ_STEP: u64 = 1 << 20;
+/// Read sizes in bytes: for a caller that may copy them, and otherwise one that a core's own cache holds. Longer records
+/// are read whole.
+const COPY_STEP: u64 = 1 << 20;
+const READ_STEP: u64 = 128 << 10;
 
 /// Callback that receives verified bytes in file order.
 pub(crate) type Checked<'c> = &'c mut dyn FnMut(&[u8]) -> Result<(), Fault>;
@@ -31,6 +33,8 @@ struct Window<'w> {
     path: &'w Path,
     /// Length of the file prefix to verify.
     end: u64,
+    /// The read size.
+    step: u64,
     /// File offset of `bytes`.
     start: u64,
     bytes: Vec<u8>,
@@ -49,7 +53,7 @@ impl Window<'_> {
         self.bytes.drain(..done);
         self.start = offset;
         let kept = self.bytes.len();
-        let new_end = wanted.max(loaded.saturating_add(READ_STEP)).min(self.end);
+        let new_end = wanted.max(loaded.saturating_add(self.step)).min(self.end);
         self.bytes.resize((new_end - offset) as usize, 0);
         self.file.read_exact_at(&mut self.bytes[kept..], loaded).map_err(|error| match error.kind() {
             std::io::ErrorKind::UnexpectedEof => Fault::corrupt(self.path, loaded, "file was truncated while reading"),
@@ -89,7 +93,7 @@ pub(crate) fn check_open_file(
     file: (&Path, Arc<dyn DiskFile>),
     checked: Checked<'_>,
 ) -> Result<(), Fault> {
-    newest_versions(place, id, cut, file, checked, None, |_| ()).map(drop)
+    newest_versions(place, id, cut, file, (checked, COPY_STEP), None, |_| ()).map(drop)
 }
 
 /// Verifies a segment file like [`check_open_file`], and returns the contents of an index image that covers the cut.
@@ -99,12 +103,12 @@ pub(crate) fn check_and_index(
     cut: &SegmentCut,
     file: (&Path, Arc<dyn DiskFile>),
 ) -> Result<Vec<u8>, Fault> {
-    let entries = index_entries(&newest_versions(place, id, cut, file, &mut |_| Ok(()), None, |_| ())?);
+    let entries = index_entries(&newest_versions(place, id, cut, file, (&mut |_| Ok(()), READ_STEP), None, |_| ())?);
     Ok(ImageBuilder::of(&entries).encode(id, cut.generation, place.seed, cut.length, cut.totals))
 }
 
 /// Returns the digest and the newest record of each key, in key order.
-fn index_entries<T>(newest: &Newest<T>) -> Vec<(u32, Pointer)> {
+fn index_entries<T>(newest: &[Version<T>]) -> Vec<(u32, Pointer)> {
     // A key's first bytes decide most comparisons.
     let mut keys = Vec::from_iter(newest.iter().map(|it| ((it.key.space, leading_bytes(&it.key.name)), it)));
     keys.sort_unstable_by(|(a, first), (b, second)| a.cmp(b).then_with(|| first.key.cmp(&second.key)));
@@ -122,7 +126,8 @@ pub(crate) fn check_and_examine<T>(
     examine: impl FnMut(&Record<'_>) -> Option<T>,
 ) -> Result<Vec<(u64, T)>, Fault> {
     let file = place.environment.disk.open(path, Open::Read).map_err(Fault::io("opening", path))?;
-    let newest = newest_versions(place, id, cut, (path, file), &mut |_| Ok(()), image, examine)?.into_iter();
+    let newest =
+        newest_versions(place, id, cut, (path, file), (&mut |_| Ok(()), READ_STEP), image, examine)?.into_iter();
     let mut found = Vec::from_iter(newest.filter_map(|it| Some((it.pointer.offset(), it.found?))));
     found.sort_unstable_by_key(|(offset, _)| *offset);
     Ok(found)
@@ -137,9 +142,9 @@ struct Version<T> {
     found: T,
 }
 
-type Newest<T> = HashTable<Version<T>>;
+type Newest<T> = Vec<Version<T>>;
 
-fn pointer_sum<T>(newest: &Newest<T>) -> u64 {
+fn pointer_sum<T>(newest: &[Version<T>]) -> u64 {
     newest.iter().fold(0, |sum, it| sum.wrapping_add(it.pointer.to_bits()))
 }
 
@@ -150,7 +155,7 @@ fn newest_versions<T>(
     id: SegmentId,
     cut: &SegmentCut,
     (path, file): (&Path, Arc<dyn DiskFile>),
-    checked: Checked<'_>,
+    (checked, step): (Checked<'_>, u64),
     mut image: Option<&mut ImageCheck>,
     mut examine: impl FnMut(&Record<'_>) -> T,
 ) -> Result<Newest<T>, Fault> {
@@ -158,12 +163,13 @@ fn newest_versions<T>(
     if len < cut.length {
         return Err(too_short(path, len, cut.length));
     }
-    let mut window = Window { file, path, end: cut.length, start: 0, bytes: Vec::new() };
+    let mut window = Window { file, path, end: cut.length, step, start: 0, bytes: Vec::new() };
     window.load(0, PAGE_LEN as u64, checked)?;
     check_header_page(place, id, cut, path, window.get(0, PAGE_LEN))?;
     let expected = cut.totals.live_records.min(cut.length / RECORD_HEAD_LEN as u64);
     let (mut newest, mut totals) = (Newest::<T>::with_capacity(expected as usize), Totals::default());
-    let mut offset = PAGE_LEN as u64;
+    // The table has only positions in `newest`, so that it stays in the CPU's caches.
+    let (mut positions, mut offset) = (HashTable::<u32>::with_capacity(expected as usize), PAGE_LEN as u64);
     loop {
         if let Some(image) = image.take_if(|image| image.covered.length == offset) {
             image.compare(&newest, totals);
@@ -183,17 +189,21 @@ fn newest_versions<T>(
             return Err(damaged("record key belongs to another segment"));
         }
         let (digest, adds) = (hash.digest(), Contribution::of(&record.head, hash));
-        let known = newest.find_entry(table_hash(digest), |it| it.key.as_key() == record.key).map(|it| it.remove().0);
-        let (key, previous, replaced) = match known {
-            Ok(known) => (known.key, known.pointer, known.adds),
-            Err(_) => (record.key.to_buf(), Pointer::default(), Contribution::default()),
-        };
+        let known = positions.find(table_hash(digest), |at| newest[*at as usize].key.as_key() == record.key);
+        let known = known.map(|at| &mut newest[*at as usize]);
+        let (previous, replaced) = known.as_ref().map_or_else(Default::default, |it| (it.pointer, it.adds));
         if record.head.previous != previous {
             return Err(damaged("record does not point to its key's previous version"));
         }
         totals.replace(record.key.space, replaced, adds);
-        let version = Version { key, digest, pointer: record.pointer, adds, found: examine(&record) };
-        newest.insert_unique(table_hash(digest), version, |it| table_hash(it.digest));
+        let (pointer, found) = (record.pointer, examine(&record));
+        if let Some(known) = known {
+            (known.pointer, known.adds, known.found) = (pointer, adds, found);
+        } else {
+            let rehash = |at: &u32| table_hash(newest[*at as usize].digest);
+            positions.insert_unique(table_hash(digest), newest.len() as u32, rehash);
+            newest.push(Version { key: record.key.to_buf(), digest, pointer, adds, found });
+        }
         offset = record.end();
     }
     if offset != cut.length || totals != cut.totals {
@@ -258,7 +268,7 @@ impl ImageCheck {
         }))
     }
 
-    fn compare<T>(&mut self, newest: &Newest<T>, totals: Totals) {
+    fn compare<T>(&mut self, newest: &[Version<T>], totals: Totals) {
         // Checking the image's order is cheaper than sorting the keys. It also shows that none is there twice.
         let (versions, mut last) = (FxHashMap::from_iter(newest.iter().map(|it| (it.pointer.to_bits(), it))), None);
         let digest_of = |pointer: Pointer| {

@@ -340,8 +340,15 @@ impl Image {
     /// Returns whether lookups and scans find exactly the keys of the sorted part, and `digest_of` accepts them all.
     /// That is called with each pointer in key order, and returns the key's digest, or `None` if the pointer is wrong.
     pub fn is_consistent(&self, mut digest_of: impl FnMut(Pointer) -> Option<u32>) -> Result<bool, BadLine> {
+        let mut slots = [0; LINE];
         for position in 0..self.len() {
-            let pointer = self.sorted(position)?;
+            let at = self.dimensions.sorted_at(position);
+            if position == 0 || at.is_multiple_of(LINE) {
+                slots = self.line(at / LINE)?;
+            }
+            // The second loop verifies every bucket.
+            let slot = ImageSlot(u32_at(&slots, at % LINE));
+            let pointer = pointer_in(&self.unverified_line(slot.bucket()), slot.place());
             let Some(digest) = digest_of(pointer) else { return Ok(false) };
             if self.find(digest, |other| Ok(other == pointer))?.is_none() {
                 return Ok(false);
